@@ -83,6 +83,11 @@ class NodePaths:
         return self.worker / "network.json"
 
     @property
+    def network_views_file(self) -> Path:
+        """What the node was last told of its networks: it serves on by that with no manager in reach."""
+        return self.worker / "networks.log"
+
+    @property
     def runtime(self) -> Path:
         return self.state / "runtime"
 
@@ -106,6 +111,16 @@ class NodePaths:
     def given_cgroup(self) -> Path:
         """What `pyswarm-cgroup.service` says of the cgroup that systemd hands over for containers."""
         return self.run / "cgroup"
+
+    @property
+    def overlay_namespace(self) -> Path:
+        """The network namespace in which the node routes for all its overlay networks, while it has any."""
+        return self.run / "overlay"
+
+    @property
+    def names_file(self) -> Path:
+        """What `pyswarm-names` answers by; the worker writes it."""
+        return self.run / "names.log"
 
     @property
     def supervisor_socket(self) -> Path:

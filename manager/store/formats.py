@@ -10,7 +10,7 @@ What is new is left at its default where it is not used, and that default is zer
 version has stored is never taken away: the next one has to read it.
 """
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from enum import Enum
 from functools import cache
 from typing import Any, Final, get_args
@@ -28,14 +28,27 @@ FORMAT: Final = 2
 
 SINCE: Final[Mapping[str, int]] = {
     **{kind.record.__name__: kind.since for kind in KINDS if kind.since > 1},
+    "ClusterSpec.data_path_port": 2,
+    "ClusterSpec.default_address_pools": 2,
+    "ClusterSpec.mesh_nodes": 2,
+    "ClusterSpec.subnet_size": 2,
     "ContainerSpec.new_privileges": 2,
     "Mount.volume": 2,
     "Node.agent_certificate_since": 2,
     "Node.manager_certificate_since": 2,
+    "Node.number": 2,
+    "NodeDescription.data_path": 2,
     "NodeStatus.has_left": 2,
+    "NodeStatus.network_troubles": 2,
     "Service.hold": 2,
+    "Service.virtual_addresses": 2,
     "ServiceSpec.depends_on": 2,
     "ServiceSpec.volume_policy": 2,
+    "Stack.networks": 2,
+    "Stack.previous_networks": 2,
+    "Task.addresses": 2,
+    "TaskSpec.networks": 2,
+    "TaskStatus.is_shut": 2,
 }
 """The format with which a kind of object (kinds.py says it) or change ("Reserve"), a member of one ("TaskSpec.gpus") or
 a value of an enumeration ("Role.WITNESS") came."""
@@ -68,36 +81,45 @@ def check_writable(changes: Iterable[Change], seen: Snapshot) -> None:
         return
     news = frozenset(name for name, since in SINCE.items() if since > cluster.format)
     for change in changes:
-        for name in _used(change, news):
+        if name := _used(change, news):
             raise NotUpgradedYet(f"{name} is new, and not all managers know it yet")
 
 
-def _used(value: object, news: frozenset[str]) -> Iterator[str]:
-    """Yield the names of those `news` that a value makes use of."""
+def _used(value: object, news: frozenset[str]) -> str:
+    """Return the name of one of those `news` that a value makes use of, or ""."""
     if isinstance(value, Struct):
-        if type(value).__name__ in news:
-            yield type(value).__name__
-        if isinstance(value, Delete | Expect) and (kind := KIND_NAMED[value.kind].record.__name__) in news:
-            yield kind
-        for name, member, default in _to_look_at(type(value), news):
-            held = getattr(value, member)
-            if held != default:
-                if name in news:
-                    yield name
-                yield from _used(held, news)
-    elif isinstance(value, Enum):
-        if (name := f"{type(value).__name__}.{value.name}") in news:
-            yield name
-    elif isinstance(value, tuple):
-        for each in value:
-            yield from _used(each, news)
+        return _finder(type(value), news)(value)
+    if isinstance(value, Enum):
+        name = f"{type(value).__name__}.{value.name}"
+        return name if name in news else ""
+    if isinstance(value, tuple):
+        return next(filter(None, (_used(each, news) for each in value)), "")
+    return ""
+
+
+@cache
+def _finder(record: type[Struct], news: frozenset[str]) -> Callable[[Any], str]:
+    """Return `_used` for the records of one class."""
+    if record.__name__ in news:
+        return lambda _: record.__name__
+    if record in (Delete, Expect):
+        return lambda change: name if (name := KIND_NAMED[change.kind].record.__name__) in news else ""
+    members = _to_look_at(record, news)
+
+    def find(value: Any) -> str:
+        for name, member, default in members:
+            if (held := getattr(value, member)) != default and (found := name if name in news else _used(held, news)):
+                return found
+        return ""
+
+    return find
 
 
 @cache
 def _to_look_at(record: type[Struct], news: frozenset[str]) -> tuple[tuple[str, str, object], ...]:
     """Return the full name, the name and the default of the members that are new, or may hold something that is.
 
-    While managers are upgraded every write is looked at, and most are steps of tasks: nothing new is in them.
+    While managers are upgraded every write is looked at, and most are steps of tasks: little can be new in them.
     """
     owners = {name.partition(".")[0] for name in news}
     found: list[tuple[str, str, object]] = []

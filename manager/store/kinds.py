@@ -12,8 +12,10 @@ from typing import Any, Final, Literal, NamedTuple
 from pyswarm.manager.store.sharing import sharing_spec, sharing_template
 from pyswarm.proto.model.objects import (
     VERSION_OF_LABEL,
+    Attachment,
     Cluster,
     Config,
+    Network,
     Node,
     Object,
     Revision,
@@ -26,9 +28,11 @@ from pyswarm.proto.model.objects import (
 from pyswarm.proto.model.spec import PortConfig
 from pyswarm.proto.model.states import PublishMode, TaskState
 
-Kind = Literal["cluster", "node", "service", "revision", "task", "secret", "config", "stack", "home"]
+Kind = Literal[
+    "cluster", "node", "network", "service", "revision", "task", "secret", "config", "stack", "home", "attachment"
+]
 
-By = Literal["", "id", "node", "service", "running", "base", "consensus", "port", "payload"]
+By = Literal["", "id", "node", "service", "running", "base", "consensus", "port", "payload", "network"]
 """What objects can be found by: "" finds all of a kind, "id" one, the others are indexes."""
 
 Find = Callable[[Kind, str], Any]
@@ -113,6 +117,11 @@ def _payloads_named(service: Service) -> frozenset[str]:
     return frozenset([r.secret_id for r in container.secrets] + [r.config_id for r in container.configs])
 
 
+def _networks_named(holder: Service | Revision) -> frozenset[str]:
+    networks = (holder.spec.task_template if isinstance(holder, Service) else holder.task_template).networks
+    return frozenset([reference.network_id for reference in networks]) if networks else _NOTHING
+
+
 def _running_for(task: Task) -> str:
     """Return the id of the service for which a task runs, as it shall; else ""."""
     if task.status.state is TaskState.RUNNING and TaskState.RUNNING <= task.desired_state <= TaskState.COMPLETE:
@@ -128,17 +137,23 @@ KINDS: Final[tuple[StoredKind, ...]] = (
         # Its members are few, however many nodes there are.
         indexes=(Index("consensus", lambda node: "member" if node.manager_status is not None else ""),),
     ),
+    StoredKind("network", Network, name_of=_spec_name, since=2),
     StoredKind(
         "service",
         Service,
         name_of=_spec_name,
-        many_indexes=(ManyIndex("port", _published), ManyIndex("payload", _payloads_named)),
+        many_indexes=(
+            ManyIndex("port", _published),
+            ManyIndex("payload", _payloads_named),
+            ManyIndex("network", _networks_named),
+        ),
         sharing=lambda service, _: sharing_spec(service),
     ),
     StoredKind(
         "revision",
         Revision,
         indexes=(Index("service", attrgetter("service_id")),),
+        many_indexes=(ManyIndex("network", _networks_named),),
         sharing=lambda revision, find: sharing_template(revision, find("service", revision.service_id)),
     ),
     StoredKind(
@@ -155,6 +170,12 @@ KINDS: Final[tuple[StoredKind, ...]] = (
     StoredKind("config", Config, name_of=_spec_name, indexes=(Index("base", _base),)),
     StoredKind("stack", Stack),
     StoredKind("home", VolumeHome, indexes=(Index("node", attrgetter("node_id")),), since=2),
+    StoredKind(
+        "attachment",
+        Attachment,
+        indexes=(Index("node", attrgetter("node_id")), Index("network", attrgetter("network_id"))),
+        since=2,
+    ),
 )
 """In the order in which their objects are written out: what refers to another comes after it."""
 

@@ -6,6 +6,7 @@ is set at apply; `created_at` and `updated_at` (seconds since the epoch) are sta
 
 from collections.abc import Mapping
 
+from pyswarm.proto.model.networks import DataPath, NetworkSpec, NetworkTrouble, Subnet, VirtualAddress
 from pyswarm.proto.model.resources import GenericResource, Platform, Resources
 from pyswarm.proto.model.spec import (
     ClusterSpec,
@@ -88,6 +89,7 @@ class Service(Struct, frozen=True, omit_defaults=True, gc=False, tag="service"):
     runs: tuple[JobStatus, ...] = ()
     cron: CronStatus = CronStatus()
     hold: Hold | None = None
+    virtual_addresses: tuple[VirtualAddress, ...] = ()
 
     @property
     def stack(self) -> str:
@@ -125,7 +127,10 @@ class ContainerStatus(Struct, frozen=True, omit_defaults=True, gc=False):
 
 
 class TaskStatus(Struct, frozen=True, omit_defaults=True, gc=False):
-    """`timestamp` is of the state. `running_at` is when a manager first saw it run, kept after its end; 0 if never."""
+    """`timestamp` is of the state. `running_at` is when a manager first saw it run, kept after its end; 0 if never.
+
+    `is_shut`: it runs, and gets no connections.
+    """
 
     state: TaskState = TaskState.NEW
     timestamp: float = 0.0
@@ -133,6 +138,7 @@ class TaskStatus(Struct, frozen=True, omit_defaults=True, gc=False):
     err: str = ""
     container_status: ContainerStatus | None = None
     running_at: float = 0.0
+    is_shut: bool = False
 
 
 class Move(Struct, frozen=True, omit_defaults=True, gc=False):
@@ -151,6 +157,8 @@ class Task(Struct, frozen=True, omit_defaults=True, gc=False, tag="task"):
     A replacement waits with desired state READY until `start_after` (seconds since the epoch). `why` is the decision
     that made the task, `stop_why` the one that it shall stop. `attempt` counts the tasks that its slot had before it:
     which one is newer does not depend on clocks, for they are set right, and managers' differ.
+
+    `addresses` come with its node: one on each stored network of its revision, in their order.
     """
 
     id: str
@@ -170,6 +178,7 @@ class Task(Struct, frozen=True, omit_defaults=True, gc=False, tag="task"):
     stop_why: str = ""
     move: Move | None = None
     attempt: int = 0
+    addresses: tuple[str, ...] = ()
 
     @property
     def state(self) -> TaskState:
@@ -198,6 +207,7 @@ class NodeDescription(Struct, frozen=True, omit_defaults=True, gc=False):
     resources: Resources = Resources()
     engine_version: str = ""
     engine_labels: Mapping[str, str] = {}
+    data_path: DataPath | None = None
 
 
 class NodeStatus(Struct, frozen=True, omit_defaults=True, gc=False):
@@ -208,6 +218,7 @@ class NodeStatus(Struct, frozen=True, omit_defaults=True, gc=False):
     addr: str = ""
     changed_at: float = 0.0
     has_left: bool = False
+    network_troubles: tuple[NetworkTrouble, ...] = ()
 
 
 class ManagerStatus(Struct, frozen=True, omit_defaults=True, gc=False):
@@ -230,6 +241,8 @@ class Node(Struct, frozen=True, omit_defaults=True, gc=False, tag="node"):
 
     `agent_certificate_since` and `manager_certificate_since`: certificates of the node that were issued before are not
     renewed once they have expired, because it has used newer ones.
+
+    `number` stands for the node in the data path: small, from 1, and no other node's.
     """
 
     id: str
@@ -245,6 +258,7 @@ class Node(Struct, frozen=True, omit_defaults=True, gc=False, tag="node"):
     promotions: int = 0
     agent_certificate_since: float = 0.0
     manager_certificate_since: float = 0.0
+    number: int = 0
 
 
 class JoinTokens(Struct, frozen=True, omit_defaults=True, gc=False):
@@ -314,6 +328,8 @@ class Stack(Struct, frozen=True, omit_defaults=True, gc=False, tag="stack"):
     services: tuple[ServiceSpec, ...] = ()
     previous: tuple[ServiceSpec, ...] = ()
     deploys: int = 1
+    networks: tuple[NetworkSpec, ...] = ()
+    previous_networks: tuple[NetworkSpec, ...] = ()
 
 
 class VolumeHome(Struct, frozen=True, omit_defaults=True, gc=False, tag="home"):
@@ -332,5 +348,36 @@ class VolumeHome(Struct, frozen=True, omit_defaults=True, gc=False, tag="home"):
     volumes: tuple[str, ...] = ()
 
 
-Object = Service | Revision | Task | Node | Cluster | Secret | Config | Stack | VolumeHome
+class Network(Struct, frozen=True, omit_defaults=True, gc=False, tag="network"):
+    """`subnets` are as allocated, with their gateways: that for IPv4 first. `vni` is shown, and used for nothing.
+
+    One that `is_going` was removed while tasks on it still end: it is not listed, and takes no service.
+    """
+
+    id: str
+    version: int = 0
+    created_at: float = 0.0
+    updated_at: float = 0.0
+    spec: NetworkSpec = NetworkSpec()
+    subnets: tuple[Subnet, ...] = ()
+    vni: int = 0
+    is_going: bool = False
+
+
+class Attachment(Struct, frozen=True, omit_defaults=True, gc=False, tag="attachment"):
+    """A container's place on a network that it was connected to by hand. It goes with the container, or its node."""
+
+    id: str
+    version: int = 0
+    created_at: float = 0.0
+    updated_at: float = 0.0
+    network_id: str = ""
+    node_id: str = ""
+    container_id: str = ""
+    name: str = ""
+    address: str = ""
+    aliases: tuple[str, ...] = ()
+
+
+Object = Service | Revision | Task | Node | Cluster | Secret | Config | Stack | VolumeHome | Network | Attachment
 """Anything the store keeps."""

@@ -7,6 +7,7 @@ Tuples, not lists, and frozen mappings by convention: a spec is shared by every 
 import posixpath
 from collections.abc import Mapping
 
+from pyswarm.proto.model.networks import NetworkReference
 from pyswarm.proto.model.resources import Platform, ResourceRequirements
 from pyswarm.proto.model.states import (
     Availability,
@@ -211,6 +212,8 @@ class TaskSpec(Struct, frozen=True, omit_defaults=True, gc=False):
     placement: Placement = Placement()
     force_update: int = 0
     log_driver: LogDriver = LogDriver()
+    networks: tuple[NetworkReference, ...] = ()
+    """Sorted by name: the first is the container's eth0."""
 
 
 class ReplicatedMode(Struct, frozen=True, omit_defaults=True, gc=False):
@@ -395,3 +398,9 @@ class ClusterSpec(Struct, frozen=True, omit_defaults=True, gc=False):
     node_cert_expiry_seconds: float = 90 * 24 * 3600.0
     autolock: bool = False
     """Whether a manager that was started needs the unlock key before it takes part."""
+    default_address_pools: tuple[str, ...] = ()
+    subnet_size: int = 0
+    data_path_port: int = 0
+    """These three are set at the cluster's birth; networks.py says what holds without them."""
+    mesh_nodes: tuple[str, ...] = ()
+    """Constraints that a node meets to take connections for the published ports of others; without any, all do."""

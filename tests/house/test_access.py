@@ -55,7 +55,7 @@ def test_workers_may_only_call_what_concerns_their_own_node() -> None:
         for m in every_method()
         if "worker" in m.GetOptions().Extensions[options_pb2.access].roles
     }
-    assert for_workers == {"CA", "Dispatcher", "LogBroker"}
+    assert for_workers == {"CA", "Dispatcher", "LogBroker", "Networks"}
 
 
 def test_the_runtime_can_be_reached_on_its_own_socket_only() -> None:

@@ -27,7 +27,7 @@ log = get_logger(__name__)
 SPECS_KEPT = 256
 """Specs that came with tasks, kept for further tasks of the same service."""
 
-KINDS: Final = tuple(member.name for member in pb.Assignment.DESCRIPTOR.oneofs_by_name["what"].fields)
+KINDS: Final = ("task", "payload", "volume")
 """What managers may send this node, as it tells them when it opens a session."""
 
 

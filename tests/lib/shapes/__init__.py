@@ -1,6 +1,17 @@
 """All deciders, each with the shapes of clusters that it is measured on (parts.py tells how one is made)."""
 
-from lib.shapes import jobs, reading, requests, scheduling, services, updates
+from lib.shapes import jobs, network_views, networks, reading, requests, scheduling, services, updates
 from lib.shapes.parts import ALL, Shape
 
-__all__ = ["ALL", "Shape", "jobs", "reading", "requests", "scheduling", "services", "updates"]
+__all__ = [
+    "ALL",
+    "Shape",
+    "jobs",
+    "network_views",
+    "networks",
+    "reading",
+    "requests",
+    "scheduling",
+    "services",
+    "updates",
+]

@@ -1,0 +1,16 @@
+"""The IPv6 address that goes with an IPv4 address of a network (pure): managers hand out only the latter."""
+
+from functools import lru_cache
+from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network
+
+NETWORKS_KEPT = 1_024
+
+
+def twin_of(address: str, *, subnet: str, subnet6: str) -> str:
+    """Return the address that lies as far from the beginning of `subnet6` as `address` does from that of `subnet`."""
+    return str(IPv6Address(int(IPv4Address(address)) + _distance(subnet, subnet6)))
+
+
+@lru_cache(maxsize=NETWORKS_KEPT)
+def _distance(subnet: str, subnet6: str) -> int:
+    return int(IPv6Network(subnet6).network_address) - int(IPv4Network(subnet).network_address)

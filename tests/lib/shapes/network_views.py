@@ -1,0 +1,1 @@
+"""Shapes of clusters for what nodes are told of networks."""

@@ -1,0 +1,1 @@
+"""Shapes of clusters for what is decided about networks and their addresses."""

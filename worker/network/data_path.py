@@ -1,0 +1,30 @@
+"""Numbers that the parts of a node's data path agree on, among each other and with other nodes (pure)."""
+
+from ipaddress import IPv4Address
+from typing import Final
+
+OVERLAY_VNI: Final = 16_000_001
+MESH_VNI: Final = 16_000_002
+ENCRYPTED_VNI: Final = 16_000_003
+"""At the upper end: Docker on the same machine shares the port, and counts its networks up from 4096."""
+
+NAME_SERVER: Final = "169.254.113.53"
+"""Where `pyswarm-names` listens, in the overlay namespace."""
+
+_STAND_INS = int(IPv4Address("240.0.0.0"))
+
+
+def stand_in(node_number: int) -> str:
+    """Return the address that stands for a node in tunnels. Nobody routes class E, so it collides with nothing."""
+    return str(IPv4Address(_STAND_INS + node_number))
+
+
+def tunnel_hardware_address(node_number: int) -> str:
+    """Return the hardware address of a node's end of each tunnel: its number is in the last four bytes."""
+    return "02:50:" + node_number.to_bytes(4, "big").hex(":")
+
+
+def tunnel_overhead_bytes(data_address: str, *, is_encrypted: bool = False) -> int:
+    """Return what a packet grows by between nodes: VXLAN over IPv4 or IPv6; encrypted, VXLAN over IPv4 in WireGuard."""
+    outer = 40 if ":" in data_address else 20
+    return 50 + outer + 8 + 32 if is_encrypted else 30 + outer

@@ -1,0 +1,257 @@
+"""What this node knows of its networks and of the mesh, and what news change of that (pure).
+
+`Views` is a snapshot: other threads may read it while the next one is made. Whoever keeps something in step with it is
+a `Follower`, and is told what differs. News that say what is known already, as a new session's do, change nothing.
+
+Of a network that is local, only this node's endpoints are kept.
+"""
+
+from collections.abc import Callable, Hashable, Iterable
+from operator import attrgetter
+from typing import Generic, NamedTuple, Protocol, TypeVar
+
+from immutables import Map
+from msgspec import Struct
+
+from pyswarm.proto.model.network_views import (
+    Endpoint,
+    MeshNews,
+    NetworkNews,
+    NetworkService,
+    NetworkSettings,
+    OwnPlace,
+    Peer,
+    Share,
+)
+
+K = TypeVar("K", bound=Hashable)
+V = TypeVar("V")
+
+ShareKey = tuple[str, int, int]
+"""Protocol, port and the node's number."""
+
+
+class View(Struct, frozen=True):
+    """One network: endpoints by address, services by id, peers by number."""
+
+    settings: NetworkSettings
+    endpoints: Map[str, Endpoint] = Map()
+    services: Map[str, NetworkService] = Map()
+    peers: Map[int, Peer] = Map()
+
+
+class MeshView(Struct, frozen=True):
+    """Empty while the node has no part in the mesh."""
+
+    shares: Map[ShareKey, Share] = Map()
+    peers: Map[int, Peer] = Map()
+
+
+class Views(Struct, frozen=True):
+    """`peers` are those of all networks and of the mesh, as each was last told of; this node is not among them."""
+
+    place: OwnPlace = OwnPlace()
+    networks: Map[str, View] = Map()
+    mesh: MeshView = MeshView()
+    peers: Map[int, Peer] = Map()
+    named_by: Map[int, int] = Map()
+    """How many of the views have each peer."""
+
+
+class Turn(NamedTuple, Generic[V]):
+    """One thing before and after; None where it is not there."""
+
+    old: V | None
+    new: V | None
+
+
+class ViewChange(Struct, frozen=True):
+    """What differs of one network. One that came or went has all that it holds among the turns."""
+
+    id: str
+    settings: Turn[NetworkSettings]
+    endpoints: tuple[Turn[Endpoint], ...] = ()
+    services: tuple[Turn[NetworkService], ...] = ()
+
+
+class Changes(Struct, frozen=True):
+    """What differs between two `Views`. Networks that went come first: a new one may have the subnet of one of them."""
+
+    networks: tuple[ViewChange, ...] = ()
+    shares: tuple[Turn[Share], ...] = ()
+    peers: tuple[Turn[Peer], ...] = ()
+    place: Turn[OwnPlace] | None = None
+
+    def __bool__(self) -> bool:
+        return bool(self.networks or self.shares or self.peers or self.place)
+
+
+class Follower(Protocol):
+    """Keeps something of the node in step with its views. One call of these two is under way at a time."""
+
+    async def converge(self, views: Views) -> None:
+        """Compare all there is with `views` and do what differs, interrupting nobody: at start, and after a failure."""
+
+    async def follow(self, views: Views, changes: Changes) -> None:
+        """Do what `changes`, which led to `views`, ask for, at a cost that depends on them alone."""
+
+
+class News(Struct, frozen=True, omit_defaults=True):
+    """What one message of the managers says. Where it `is_complete`, whatever it does not name is gone."""
+
+    is_complete: bool = False
+    place: OwnPlace | None = None
+    networks: tuple[NetworkNews, ...] = ()
+    mesh: tuple[MeshNews, ...] = ()
+    gone_networks: tuple[str, ...] = ()
+    is_mesh_gone: bool = False
+
+    def __bool__(self) -> bool:
+        return self != _NO_NEWS
+
+
+_NO_NEWS = News()
+
+
+def after(views: Views, news: Iterable[News]) -> tuple[Views, Changes]:
+    """Return the views after these news, and what differs from before, at a cost that depends on the news alone."""
+    draft = _Draft(views)
+    for each in news:
+        draft.take(each)
+    return draft.finish()
+
+
+def as_news(views: Views) -> News:
+    """Return news that make these views of any others."""
+    networks = tuple(
+        NetworkNews(
+            id, view.settings, tuple(view.endpoints.values()), tuple(view.services.values()), tuple(view.peers.values())
+        )
+        for id, view in sorted(views.networks.items())
+    )
+    mesh = MeshNews(True, tuple(views.mesh.shares.values()), tuple(views.mesh.peers.values()))
+    return News(is_complete=True, place=views.place, networks=networks, mesh=(mesh,))
+
+
+class _Table(Generic[K, V]):
+    """A map that is being changed, and knows where."""
+
+    def __init__(self, before: Map[K, V], key: Callable[[V], K]) -> None:
+        self._before = self.now = before
+        self._key = key
+        self._touched: dict[K, None] = {}
+
+    def change(self, told: Iterable[V], gone: Iterable[K], *, is_whole: bool) -> None:
+        if is_whole:
+            self._touched |= dict.fromkeys(self.now)
+            self.now = Map()
+        with self.now.mutate() as changed:
+            for key in gone:
+                changed.pop(key, None)
+                self._touched[key] = None
+            for value in told:
+                key = self._key(value)
+                changed[key] = value
+                self._touched[key] = None
+            self.now = changed.finish()
+
+    def turns(self) -> tuple[Turn[V], ...]:
+        found = (Turn(self._before.get(key), self.now.get(key)) for key in self._touched)
+        return tuple([turn for turn in found if turn.old != turn.new])
+
+
+_NUMBER = attrgetter("number")
+_SHARE_KEY = attrgetter("protocol", "port", "node_number")
+
+
+class _NetworkDraft:
+    def __init__(self, before: View | None) -> None:
+        self.before = self.settings = before.settings if before is not None else None
+        view = before or View(NetworkSettings())
+        self.endpoints = _Table(view.endpoints, attrgetter("address"))
+        self.services = _Table(view.services, attrgetter("id"))
+        self.peers = _Table(view.peers, _NUMBER)
+
+    def take(self, news: NetworkNews, own_number: int) -> None:
+        is_whole = news.settings is not None
+        self.settings = news.settings or self.settings
+        if self.settings is None:
+            return  # the rest of one that is gone, in a file whose beginning was damaged
+        endpoints, gone, peers = news.endpoints, news.gone_endpoints, news.peers
+        if self.settings.is_local:
+            gone += tuple(each.address for each in endpoints if each.node_number != own_number)
+            endpoints, peers = tuple(each for each in endpoints if each.node_number == own_number), ()
+        self.endpoints.change(endpoints, gone, is_whole=is_whole)
+        self.services.change(news.services, news.gone_services, is_whole=is_whole)
+        self.peers.change(peers, news.gone_peers, is_whole=is_whole)
+
+    def drop(self) -> None:
+        self.settings = None
+        for table in (self.endpoints, self.services, self.peers):
+            table.change((), (), is_whole=True)
+
+
+class _Draft:
+    def __init__(self, before: Views) -> None:
+        self._before = before
+        self._place = before.place
+        self._networks: dict[str, _NetworkDraft] = {}
+        self._shares = _Table(before.mesh.shares, _SHARE_KEY)
+        self._mesh_peers = _Table(before.mesh.peers, _NUMBER)
+
+    def take(self, news: News) -> None:
+        self._place = news.place or self._place
+        if news.is_complete:
+            for id in sorted({*self._before.networks, *self._networks}):
+                self._network(id).drop()
+            self._take_mesh(MeshNews(is_whole=True))
+        for told in news.networks:
+            self._network(told.id).take(told, self._place.number)
+        for mesh in news.mesh:
+            self._take_mesh(mesh)
+        for id in news.gone_networks:
+            self._network(id).drop()
+        if news.is_mesh_gone:
+            self._take_mesh(MeshNews(is_whole=True))
+
+    def _network(self, id: str) -> _NetworkDraft:
+        if id not in self._networks:
+            self._networks[id] = _NetworkDraft(self._before.networks.get(id))
+        return self._networks[id]
+
+    def _take_mesh(self, news: MeshNews) -> None:
+        gone = [_SHARE_KEY(share) for share in news.shares if not share.tasks]
+        self._shares.change([share for share in news.shares if share.tasks], gone, is_whole=news.is_whole)
+        self._mesh_peers.change(news.peers, news.gone_peers, is_whole=news.is_whole)
+
+    def finish(self) -> tuple[Views, Changes]:
+        networks = self._before.networks
+        changed: list[ViewChange] = []
+        for id, draft in self._networks.items():
+            if draft.settings is not None:
+                view = View(draft.settings, draft.endpoints.now, draft.services.now, draft.peers.now)
+                networks = networks.set(id, view)
+            elif id in networks:
+                networks = networks.delete(id)
+            change = ViewChange(id, Turn(draft.before, draft.settings), draft.endpoints.turns(), draft.services.turns())
+            if change.endpoints or change.services or draft.before != draft.settings:
+                changed.append(change)
+        changed.sort(key=lambda change: (change.settings.new is not None, change.id))
+        peers, named_by = self._all_peers([self._mesh_peers, *(draft.peers for draft in self._networks.values())])
+        mesh = MeshView(self._shares.now, self._mesh_peers.now)
+        views = Views(self._place, networks, mesh, peers.now, named_by)
+        place = Turn(self._before.place, self._place) if self._place != self._before.place else None
+        return views, Changes(tuple(changed), self._shares.turns(), peers.turns(), place)
+
+    def _all_peers(self, tables: Iterable[_Table[int, Peer]]) -> tuple[_Table[int, Peer], Map[int, int]]:
+        peers, named_by = _Table(self._before.peers, _NUMBER), self._before.named_by
+        for old, new in (turn for table in tables for turn in table.turns()):
+            peer = new or old
+            assert peer is not None, "a turn is of something"
+            count = named_by.get(peer.number, 0) + (new is not None) - (old is not None)
+            named_by = named_by.set(peer.number, count) if count else named_by.delete(peer.number)
+            if not count:
+                peers.change((), (peer.number,), is_whole=False)
+            elif new is not None and new.number != self._place.number:
+                peers.change((new,), (), is_whole=False)
+        return peers, named_by
