@@ -33,13 +33,15 @@ class Bootstrap:
 @dataclass(frozen=True, kw_only=True)
 class NodeRecord:
     """`raft_id` is of one manager's life: one that was used before must never vote again. `promotions` is how often the
-    node was promoted as far as it knows. `bootstrap` is there until the manager is a member."""
+    node was promoted as far as it knows. `bootstrap` is there until the manager is a member. Without a
+    `data_path_addr`, packets between containers take the address that leads to the managers."""
 
     node_id: str
     cluster_id: str
     role: Role
     advertise_addr: str = ""
     listen_addr: str = "0.0.0.0"
+    data_path_addr: str = ""
     raft_id: str = ""
     promotions: int = 0
     managers: tuple[ManagerAddress, ...] = ()
@@ -53,6 +55,7 @@ class NodeRecord:
 def to_json(record: NodeRecord) -> dict[str, Any]:
     written: dict[str, Any] = {**vars(record), "managers": [dict(vars(manager)) for manager in record.managers]}
     written["bootstrap"] = dict(vars(record.bootstrap)) if record.bootstrap is not None else None
+    written["data_path_addr"] = record.data_path_addr or None
     return {name: value for name, value in written.items() if value is not None}
 
 
@@ -72,6 +75,7 @@ def from_json(stored: object) -> NodeRecord:
     return NodeRecord(
         role=cast(Role, role),
         listen_addr=_text(stored, "listen_addr") or "0.0.0.0",
+        data_path_addr=_text(stored, "data_path_addr"),
         promotions=promotions,
         managers=managers_from_json(stored.get("managers") or ()),
         bootstrap=Bootstrap(bootstrap.get("mode", "join"), bootstrap.get("remote") or "") if bootstrap else None,

@@ -46,3 +46,11 @@ def test_what_the_first_release_wrote_is_read_and_can_be_read_by_it():
 def test_a_damaged_record_is_refused(stored: object):
     with pytest.raises(ValueError):
         from_json(stored)
+
+
+def test_the_data_path_address_is_written_only_where_it_was_said() -> None:
+    unsaid = NodeRecord(node_id="n", cluster_id="c", role="worker")
+    said = NodeRecord(node_id="n", cluster_id="c", role="worker", data_path_addr="192.168.7.2")
+
+    assert "data_path_addr" not in to_json(unsaid)
+    assert [from_json(to_json(record)) for record in (unsaid, said)] == [unsaid, said]
