@@ -4,6 +4,7 @@ A thread moves itself into a fresh namespace, pins it under the path and ends: n
 """
 
 import ctypes
+import errno
 import os
 import threading
 from collections.abc import Callable
@@ -35,6 +36,13 @@ def furnish(path: Path, do: Callable[[], T]) -> T:
         return do()
 
     return _in_thread(pin)
+
+
+def within(path: Path, do: Callable[[], T]) -> T:
+    """Return `do()`, run by a thread in the namespace pinned at `path`. Raises FileNotFoundError when there is none."""
+    if not is_pinned(path):
+        raise FileNotFoundError(errno.ENOENT, "no network namespace is there", str(path))
+    return _in_thread(lambda: _enter(path, do))
 
 
 def _enter(path: Path, do: Callable[[], T]) -> T:

@@ -1,0 +1,94 @@
+"""A VXLAN device is kept in step with the peers, on a real kernel."""
+
+import errno
+import socket
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+
+import pytest
+from lib.network_machine import Machine
+
+from pyswarm.proto.errors import FailedPrecondition
+from pyswarm.proto.model.network_views import Peer
+from pyswarm.worker.network import namespaces
+from pyswarm.worker.network.rtnetlink import Door, Request
+from pyswarm.worker.network.tunnel import End, Tunnel
+from pyswarm.worker.network.views import Turn
+
+pytestmark = pytest.mark.kernel
+
+END = End(number=1, address="10.9.0.1", port=4789, mtu=1450)
+SECOND, THIRD = Peer(number=2, address="10.9.0.2"), Peer(number=3, address="10.9.0.3")
+
+
+@pytest.fixture
+def door(machine: Machine) -> Iterator[Door]:
+    with machine.run(Door) as made:
+        yield made
+
+
+def entries(door: Door, tunnel: Tunnel) -> dict[str, str]:
+    """Return where packets for each stand-in are sent to."""
+    remotes = {entry.hardware_address: entry.remote for entry in door.fdb_entries(tunnel.index)}
+    neighbours = door.neighbours(tunnel.index)
+    assert set(remotes) == {neighbour.hardware_address for neighbour in neighbours}
+    return {neighbour.address: remotes[neighbour.hardware_address] for neighbour in neighbours}
+
+
+def test_a_node_with_another_address_is_one_entry_to_change(door: Door) -> None:
+    tunnel = Tunnel("tunnel", 7, door)
+    tunnel.converge(END, [SECOND, THIRD])
+    tunnel.follow([Turn(SECOND, Peer(number=2, address="10.9.0.7")), Turn(THIRD, None)])
+    assert entries(door, tunnel) == {"240.0.0.2": "10.9.0.7"}
+
+
+def test_a_successor_keeps_the_device_and_does_what_differs(door: Door) -> None:
+    first, second = Tunnel("tunnel", 7, door), Tunnel("tunnel", 7, door)
+    first.converge(END, [SECOND])
+    second.converge(END._replace(mtu=1400, has_ipv6=True), [THIRD])
+    assert (second.index, door.existing_link("tunnel").mtu) == (first.index, 1400)
+    assert entries(door, second) == {"240.0.0.3": "10.9.0.3", "fe80::f000:3": "10.9.0.3"}
+
+
+@pytest.mark.parametrize("end", [END._replace(port=4790), END._replace(address="fd09::1"), END._replace(number=9)])
+def test_the_device_is_made_anew_and_sends_from_the_data_address(door: Door, machine: Machine, end: End) -> None:
+    tunnel = Tunnel("tunnel", 7, door)
+    tunnel.converge(END, [])
+    tunnel.converge(end, [])
+    shown = machine.ip("-d", "link", "show", "tunnel")
+    assert all(part in shown for part in (f"local {end.address} ", f"dstport {end.port} ", f":0{end.number} brd"))
+    assert "nolearning" in shown
+
+
+def test_a_peer_with_an_address_of_the_other_family_is_left_out(door: Door) -> None:
+    tunnel = Tunnel("tunnel", 7, door)
+    tunnel.converge(END._replace(address="fd09::1"), [SECOND, Peer(number=3, address="fd09::3"), Peer(number=4)])
+    assert entries(door, tunnel) == {"240.0.0.3": "fd09::3"}
+
+
+def test_the_port_is_where_the_device_was_made_and_another_user_of_it_is_named(
+    door: Door, machine: Machine, tmp_path: Path
+) -> None:
+    home = tmp_path / "home"
+    try:
+        with (
+            namespaces.furnish(home, Door) as inner,
+            machine.run(lambda: socket.socket(type=socket.SOCK_DGRAM)) as other,
+        ):
+            other.bind(("0.0.0.0", END.port))
+            with pytest.raises(FailedPrecondition, match="has the data path port, udp 4789"):
+                Tunnel("tunnel", 7, inner, made_at=(door, home)).converge(END, [])
+            assert inner.link("tunnel") is None
+    finally:
+        namespaces.remove(home)
+
+
+def test_a_kernel_without_vxlan_is_named_with_a_remedy(machine: Machine) -> None:
+    class Without(Door):
+        def ask(self, requests: Sequence[Request], *, accept: Sequence[int] = ()) -> None:
+            if any(b"vxlan" in body for _, _, body in requests):
+                raise OSError(errno.EOPNOTSUPP, "Unknown device type")
+
+    with machine.run(Without) as door, pytest.raises(FailedPrecondition, match="no VXLAN") as refused:
+        Tunnel("tunnel", 7, door).converge(END, [])
+    assert "modprobe vxlan" in refused.value.remedy

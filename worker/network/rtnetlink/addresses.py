@@ -1,0 +1,54 @@
+"""Requests about the addresses of links, IPv4 and IPv6 (pure). Formats: linux/if_addr.h."""
+
+import socket
+import struct
+from typing import NamedTuple
+
+from pyswarm.worker.network.netlink import attributes
+from pyswarm.worker.network.rtnetlink import wire
+from pyswarm.worker.network.rtnetlink.wire import NEW, Request
+
+_NEWADDR, _DELADDR, _GETADDR = 20, 21, 22
+_ADDRESS, _LOCAL, _FLAGS = 1, 2, 8
+_NO_DUPLICATE_DETECTION, _NO_PREFIX_ROUTE = 0x02, 0x200
+_SCOPE_LINK = 253
+
+_HEAD = struct.Struct("=BBBBI")
+
+
+class Address(NamedTuple):
+    link: int
+    address: str
+    prefix_length: int
+
+
+def new_address(
+    index: int, address: str, prefix_length: int, *, has_route: bool = True, is_of_link: bool = False
+) -> Request:
+    """Give a link an address, which can be used at once: the kernel does not ask whether a neighbour has the same.
+
+    `has_route`: the kernel adds a route to its subnet. `is_of_link`: it is no source for other links' packets.
+    """
+    family = wire.family_of(address)
+    flags = (0 if has_route else _NO_PREFIX_ROUTE) | (_NO_DUPLICATE_DETECTION if family == socket.AF_INET6 else 0)
+    head = _HEAD.pack(family, prefix_length, 0, _SCOPE_LINK if is_of_link else 0, index)
+    body = head + wire.address(_LOCAL, address) + wire.address(_ADDRESS, address) + wire.number(_FLAGS, flags)
+    return _NEWADDR, NEW, body
+
+
+def del_address(index: int, address: str, prefix_length: int) -> Request:
+    _, _, body = new_address(index, address, prefix_length)
+    return _DELADDR, 0, body
+
+
+def get_addresses() -> Request:
+    return _GETADDR, 0, _HEAD.pack(socket.AF_UNSPEC, 0, 0, 0, 0)
+
+
+def decode_address(body: bytes) -> Address | None:
+    """Return None for an address that is none of IP."""
+    family, prefix_length, _, _, index = _HEAD.unpack_from(body)
+    if family not in (socket.AF_INET, socket.AF_INET6):
+        return None
+    found = attributes(body[_HEAD.size :])
+    return Address(index, wire.read_address(found.get(_LOCAL) or found.get(_ADDRESS)), prefix_length)

@@ -1,0 +1,179 @@
+"""The socket by which requests reach the kernel, and by which what is there is read back."""
+
+import errno
+import os
+import socket
+import time
+from collections.abc import Callable, Sequence
+from types import TracebackType
+from typing import TypeVar
+
+from pyswarm.worker.network import netlink
+from pyswarm.worker.network.rtnetlink import wire
+from pyswarm.worker.network.rtnetlink.addresses import Address, decode_address, get_addresses
+from pyswarm.worker.network.rtnetlink.links import Link, decode_link, get_link
+from pyswarm.worker.network.rtnetlink.neighbours import (
+    FdbEntry,
+    Neighbour,
+    decode_fdb_entry,
+    decode_neighbour,
+    get_fdb_entries,
+    get_neighbours,
+)
+from pyswarm.worker.network.rtnetlink.routing import (
+    MAIN_TABLE,
+    Route,
+    Rule,
+    decode_route,
+    decode_rule,
+    get_routes,
+    get_rules,
+)
+from pyswarm.worker.network.rtnetlink.wire import Request
+
+T = TypeVar("T")
+
+EXISTS = (errno.EEXIST,)
+GONE = (errno.ENODEV, errno.ENOENT, errno.ESRCH, errno.EADDRNOTAVAIL)
+"""Refusals that mean that there is nothing to do: a link, a neighbour or rule, a route, an address is not there."""
+
+_NETLINK_LEVEL, _SHORT_REFUSALS, _REFUSALS_IN_WORDS, _DUMPS_ARE_FILTERED = 270, 10, 11, 12
+_WORDS = 1
+_WORDS_AT = 4 + netlink.HEADER.size
+
+_ANSWER_BYTES = 64 * 1024
+_AT_ONCE = 128
+"""Requests in one datagram. Each may be refused, and a socket's usual buffer holds about 200 answers."""
+
+_LOOK_AGAIN_SECONDS = 0.001
+_FAMILIES = (socket.AF_INET, socket.AF_INET6)
+
+
+class Door:
+    """A netlink socket in the network namespace of the thread that made it; it stays there."""
+
+    def __init__(self) -> None:
+        self._socket = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW | socket.SOCK_CLOEXEC, socket.NETLINK_ROUTE)
+        for option in (_SHORT_REFUSALS, _REFUSALS_IN_WORDS, _DUMPS_ARE_FILTERED):
+            self._socket.setsockopt(_NETLINK_LEVEL, option, 1)
+        self._socket.bind((0, 0))
+        self.port: int = self._socket.getsockname()[0]
+        """By which the kernel names this door as the cause of a change."""
+
+    def ask(self, requests: Sequence[Request], *, accept: Sequence[int] = ()) -> None:
+        """Have the kernel obey any number of requests, in order, also those after one that it refuses.
+
+        Raises OSError with the first refusal but those to `accept`.
+        """
+        refusals = [
+            refusal
+            for start in range(0, len(requests), _AT_ONCE)
+            for refusal in self._refusals(requests[start : start + _AT_ONCE], start + 1)
+            if netlink.refusal(refusal[1]) not in accept
+        ]
+        if refusals:
+            number, body = refusals[0]
+            raise _error(f"{number} (type {requests[number - 1][0]})", body)
+
+    def link(self, name: str) -> Link | None:
+        """Return the link of that name, if there is one."""
+        kind, flags, body = get_link(name)
+        self._socket.send(netlink.message(kind, flags | netlink.REQUEST, 1, body))
+        ((kind, _, answer),) = netlink.messages(self._socket.recv(_ANSWER_BYTES))
+        if kind != netlink.ERROR:
+            return decode_link(answer)
+        if netlink.refusal(answer) != errno.ENODEV:
+            raise _error(f"for {name}", answer)
+        return None
+
+    def existing_link(self, name: str) -> Link:
+        """Raises OSError when there is no such link."""
+        link = self.link(name)
+        if link is None:
+            raise OSError(errno.ENODEV, f"rtnetlink request for {name}: {os.strerror(errno.ENODEV)}")
+        return link
+
+    def carries(self, name: str) -> bool:
+        """Whether a link passes packets on.
+
+        For a while after its two ends were put up it drops them: the kernel looks after that when it comes to it. Since
+        Linux 6.8 it does so at the latest when it is asked. Raises OSError when there is no such link.
+        """
+        return self.existing_link(name).carries
+
+    def await_passage(self, name: str, *, deadline: float) -> bool:
+        """Wait until a link passes packets on; return whether it does by `deadline`, of the monotonic clock."""
+        while not self.carries(name):
+            if time.monotonic() >= deadline:
+                return False
+            time.sleep(_LOOK_AGAIN_SECONDS)
+        return True
+
+    def links(self) -> list[Link]:
+        return self._dump(get_link(), decode_link)
+
+    def addresses(self) -> list[Address]:
+        return self._dump(get_addresses(), decode_address)
+
+    def neighbours(self, link: int = 0) -> list[Neighbour]:
+        """Return the permanent neighbours on a link, or on all."""
+        return self._dump(get_neighbours(link), decode_neighbour)
+
+    def fdb_entries(self, link: int) -> list[FdbEntry]:
+        return self._dump(get_fdb_entries(link), decode_fdb_entry)
+
+    def routes(self, table: int = MAIN_TABLE) -> list[Route]:
+        """Return the routes of one table, IPv4 and IPv6."""
+        # A kernel without IPv6 answers the question for that family with the routes of all others.
+        found = (self._dump(get_routes(f, table), decode_route) for f in _FAMILIES)
+        return list(dict.fromkeys(route for some in found for route in some if route.table == table))
+
+    def rules(self, family: int) -> list[Rule]:
+        return self._dump(get_rules(family), decode_rule)
+
+    def close(self) -> None:
+        self._socket.close()
+
+    def __enter__(self) -> "Door":
+        return self
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        self.close()
+
+    def _refusals(self, requests: Sequence[Request], first: int) -> list[tuple[int, bytes]]:
+        """Return (number, answer) of those that are refused. Of the others only the last is acknowledged."""
+        last = first + len(requests) - 1
+        self._socket.send(
+            b"".join(
+                netlink.message(kind, flags | netlink.REQUEST | (netlink.ACK if number == last else 0), number, body)
+                for number, (kind, flags, body) in enumerate(requests, start=first)
+            )
+        )
+        found = []
+        while True:
+            for kind, number, body in netlink.messages(self._socket.recv(_ANSWER_BYTES)):
+                if kind == netlink.ERROR and netlink.refusal(body):
+                    found.append((number, body))
+                if kind == netlink.ERROR and number == last:
+                    return found
+
+    def _dump(self, request: Request, decode: Callable[[bytes], T | None]) -> list[T]:
+        asked, flags, body = request
+        self._socket.send(netlink.message(asked, flags | netlink.REQUEST | netlink.DUMP, 1, body))
+        told: list[bytes] = []
+        while True:
+            for kind, _, answer in netlink.messages(self._socket.recv(_ANSWER_BYTES)):
+                if kind not in (netlink.DONE, netlink.ERROR):
+                    told.append(answer)
+                elif netlink.refusal(answer) in (0, errno.ENOENT):  # a table without routes does not exist
+                    return [each for each in map(decode, told) if each is not None]
+                else:
+                    raise _error(f"for all of type {asked}", answer)
+
+
+def _error(request: str, body: bytes) -> OSError:
+    code = netlink.refusal(body)
+    words = wire.read_text(netlink.attributes(body[_WORDS_AT:]).get(_WORDS))
+    return OSError(code, f"rtnetlink request {request}: {os.strerror(code)}" + (f" ({words})" if words else ""))

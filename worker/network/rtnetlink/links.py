@@ -1,0 +1,168 @@
+"""Requests about links, and what the kernel tells of one (pure). Formats: linux/if_link.h, linux/veth.h."""
+
+import socket
+import struct
+from typing import NamedTuple
+
+from pyswarm.worker.network.netlink import attribute, attributes, nested
+from pyswarm.worker.network.rtnetlink import wire
+from pyswarm.worker.network.rtnetlink.wire import NEW, Request
+
+_NEWLINK, _DELLINK, _GETLINK = 16, 17, 18
+_ADDRESS, _NAME, _MTU, _MASTER, _STATE, _INFO, _ALIAS, _NAMESPACE = 1, 3, 4, 10, 16, 18, 20, 28
+_STATE_UP = 6
+_INFO_KIND, _INFO_DATA, _INFO_PORT_KIND, _INFO_PORT_DATA, _VETH_PEER = 1, 2, 4, 5, 1
+_PORT_SENDS_BACK, _PORT_ISOLATED = 4, 33
+_VXLAN_ID, _VXLAN_LOCAL, _VXLAN_LEARNING, _VXLAN_PORT, _VXLAN_LOCAL6 = 1, 4, 7, 15, 17
+_UP = 0x1
+
+LOOPBACK_INDEX = 1
+"""The loopback's index in every network namespace."""
+
+ALIAS_BYTES = 255
+"""The longest alias that a link can have."""
+
+_LINK = struct.Struct("=BxHiII")
+
+
+class Vxlan(NamedTuple):
+    """What a VXLAN device is made with. `local` is the source of its packets, `port` their destination."""
+
+    vni: int
+    port: int
+    local: str
+    learns: bool = False
+
+
+class Link(NamedTuple):
+    """A link as it is. `is_up`: it was put up; `carries`: its other end was, too, and the kernel has noticed."""
+
+    ifindex: int
+    name: str
+    kind: str
+    hardware_address: str
+    mtu: int
+    is_up: bool
+    carries: bool
+    alias: str
+    vxlan: Vxlan | None
+
+
+def new_bridge(name: str, address: str) -> Request:
+    """Make a bridge, up, with a hardware address like `02:42:ac:1e:00:01`."""
+    info = nested(_INFO, wire.text(_INFO_KIND, "bridge"))
+    return _NEWLINK, NEW, _link(name, up=True) + wire.hardware(_ADDRESS, address) + info
+
+
+def new_veth(
+    name: str, address: str, *, index: int, peer: str, peer_namespace: int, peer_address: str = "", mtu: int = 0
+) -> Request:
+    """Make a link `name`, up, with this hardware address and index (0: any).
+
+    Its other end is `peer` in the namespace open at that descriptor, and is down.
+    """
+    both = wire.number(_MTU, mtu) if mtu else b""
+    other = _link(peer) + wire.number(_NAMESPACE, peer_namespace) + both
+    if peer_address:
+        other += wire.hardware(_ADDRESS, peer_address)
+    info = wire.text(_INFO_KIND, "veth") + nested(_INFO_DATA, nested(_VETH_PEER, other))
+    own = _link(name, index=index, up=True) + wire.hardware(_ADDRESS, address) + both
+    return _NEWLINK, NEW, own + nested(_INFO, info)
+
+
+def new_vxlan(name: str, address: str, vxlan: Vxlan, *, namespace: int | None = None) -> Request:
+    """Make a VXLAN device, down, with this hardware address. Its UDP socket will be where the request is made."""
+    data = (
+        wire.number(_VXLAN_ID, vxlan.vni),
+        wire.address(_VXLAN_LOCAL6 if ":" in vxlan.local else _VXLAN_LOCAL, vxlan.local),
+        attribute(_VXLAN_LEARNING, bytes([vxlan.learns])),
+        attribute(_VXLAN_PORT, struct.pack("!H", vxlan.port)),
+    )
+    info = nested(_INFO, wire.text(_INFO_KIND, "vxlan"), nested(_INFO_DATA, *data))
+    return _NEWLINK, NEW, _link(name) + wire.hardware(_ADDRESS, address) + _in(namespace) + info
+
+
+def new_link(name: str, kind: str, *, namespace: int | None = None) -> Request:
+    """Make a device, down, of a kind that needs nothing but a name, here or in the namespace open at a descriptor."""
+    return _NEWLINK, NEW, _link(name) + _in(namespace) + nested(_INFO, wire.text(_INFO_KIND, kind))
+
+
+def link_up(index: int) -> Request:
+    return _NEWLINK, 0, _link(index=index, up=True)
+
+
+def set_link(name: str, *, up: bool = False, mtu: int = 0, alias: str = "", namespace: int | None = None) -> Request:
+    """Change of a link what is given; the rest stays as it is."""
+    size = wire.number(_MTU, mtu) if mtu else b""
+    note = attribute(_ALIAS, alias.encode()) if alias else b""
+    return _NEWLINK, 0, _link(name, up=up) + size + note + _in(namespace)
+
+
+def set_hardware_address(name: str, address: str) -> Request:
+    """The kernel forgets the link's neighbours then, also permanent ones."""
+    return _NEWLINK, 0, _link(name) + wire.hardware(_ADDRESS, address)
+
+
+def port_up(name: str, *, bridge: int) -> Request:
+    """Put a link into a bridge, and up."""
+    return _NEWLINK, 0, _link(name, up=True) + wire.number(_MASTER, bridge)
+
+
+def port_sends_back(name: str) -> Request:
+    """Have a bridge send packets out by the very port they came in at, if they are for whoever is there."""
+    return _port(name, attribute(_PORT_SENDS_BACK, b"\1"))
+
+
+def port_isolated(name: str, *, is_isolated: bool = True) -> Request:
+    """Have a bridge pass nothing between this port and others that are isolated."""
+    return _port(name, attribute(_PORT_ISOLATED, bytes([is_isolated])))
+
+
+def del_link(name: str) -> Request:
+    return _DELLINK, 0, _link(name)
+
+
+def get_link(name: str = "") -> Request:
+    """Ask for one link, or in a dump for all."""
+    return _GETLINK, 0, _link(name)
+
+
+def decode_link(body: bytes) -> Link:
+    _, _, index, flags, _ = _LINK.unpack_from(body)
+    found = attributes(body[_LINK.size :])
+    info = attributes(found.get(_INFO, b""))
+    kind = wire.read_text(info.get(_INFO_KIND))
+    return Link(
+        ifindex=index,
+        name=wire.read_text(found[_NAME]),
+        kind=kind,
+        hardware_address=found.get(_ADDRESS, b"").hex(":"),
+        mtu=wire.read_number(found.get(_MTU)),
+        is_up=bool(flags & _UP),
+        carries=found[_STATE][0] == _STATE_UP,
+        alias=wire.read_text(found.get(_ALIAS)),
+        vxlan=_decode_vxlan(attributes(info[_INFO_DATA])) if kind == "vxlan" else None,
+    )
+
+
+def _decode_vxlan(data: dict[int, bytes]) -> Vxlan:
+    return Vxlan(
+        vni=wire.read_number(data.get(_VXLAN_ID)),
+        port=int.from_bytes(data[_VXLAN_PORT], "big"),
+        local=wire.read_address(data.get(_VXLAN_LOCAL) or data.get(_VXLAN_LOCAL6)),
+        learns=bool(data[_VXLAN_LEARNING][0]),
+    )
+
+
+def _link(name: str = "", *, index: int = 0, up: bool = False) -> bytes:
+    flags = _UP if up else 0
+    return _LINK.pack(socket.AF_UNSPEC, 0, index, flags, flags) + (wire.text(_NAME, name) if name else b"")
+
+
+def _in(namespace: int | None) -> bytes:
+    return b"" if namespace is None else wire.number(_NAMESPACE, namespace)
+
+
+def _port(name: str, setting: bytes) -> Request:
+    info = nested(_INFO, wire.text(_INFO_PORT_KIND, "bridge"), nested(_INFO_PORT_DATA, setting))
+    return _NEWLINK, 0, _link(name) + info

@@ -1,0 +1,80 @@
+"""Requests about permanent neighbours and where a VXLAN device sends frames (pure). Formats: linux/neighbour.h."""
+
+import socket
+import struct
+from typing import NamedTuple
+
+from pyswarm.worker.network.netlink import attributes
+from pyswarm.worker.network.rtnetlink import wire
+from pyswarm.worker.network.rtnetlink.wire import PUT, Request
+
+_NEWNEIGH, _DELNEIGH, _GETNEIGH = 28, 29, 30
+_DESTINATION, _HARDWARE, _LINK = 1, 2, 8
+_PERMANENT = 0x80
+_SELF = 0x02
+
+_HEAD = struct.Struct("=BxxxiHBB")
+
+
+class Neighbour(NamedTuple):
+    """Who has `address` on a link, for good: the kernel never asks, and its limit of neighbours does not count it."""
+
+    link: int
+    address: str
+    hardware_address: str
+
+
+class FdbEntry(NamedTuple):
+    """A VXLAN device sends the frames for `hardware_address` to the machine at `remote`."""
+
+    link: int
+    hardware_address: str
+    remote: str
+
+
+def put_neighbour(neighbour: Neighbour) -> Request:
+    head = _HEAD.pack(wire.family_of(neighbour.address), neighbour.link, _PERMANENT, 0, 0)
+    return _NEWNEIGH, PUT, head + _pair(neighbour.address, neighbour.hardware_address)
+
+
+def del_neighbour(neighbour: Neighbour) -> Request:
+    return _DELNEIGH, 0, put_neighbour(neighbour)[2]
+
+
+def put_fdb_entry(entry: FdbEntry) -> Request:
+    head = _HEAD.pack(socket.AF_BRIDGE, entry.link, _PERMANENT, _SELF, 0)
+    return _NEWNEIGH, PUT, head + _pair(entry.remote, entry.hardware_address)
+
+
+def del_fdb_entry(entry: FdbEntry) -> Request:
+    return _DELNEIGH, 0, put_fdb_entry(entry)[2]
+
+
+def get_neighbours(link: int) -> Request:
+    """Ask in a dump for those of a link, or with 0 of all."""
+    return _GETNEIGH, 0, _HEAD.pack(socket.AF_UNSPEC, 0, 0, 0, 0) + (wire.number(_LINK, link) if link else b"")
+
+
+def get_fdb_entries(link: int) -> Request:
+    return _GETNEIGH, 0, _HEAD.pack(socket.AF_BRIDGE, link, 0, 0, 0)
+
+
+def decode_neighbour(body: bytes) -> Neighbour | None:
+    """Return None for one that is not permanent."""
+    _, link, state, _, _ = _HEAD.unpack_from(body)
+    if not state & _PERMANENT:
+        return None
+    found = attributes(body[_HEAD.size :])
+    return Neighbour(link, wire.read_address(found[_DESTINATION]), found.get(_HARDWARE, b"").hex(":"))
+
+
+def decode_fdb_entry(body: bytes) -> FdbEntry | None:
+    """Return None for one that leads to no other machine."""
+    found = attributes(body[_HEAD.size :])
+    if _DESTINATION not in found:
+        return None
+    return FdbEntry(_HEAD.unpack_from(body)[1], found[_HARDWARE].hex(":"), wire.read_address(found[_DESTINATION]))
+
+
+def _pair(address: str, hardware_address: str) -> bytes:
+    return wire.address(_DESTINATION, address) + wire.hardware(_HARDWARE, hardware_address)

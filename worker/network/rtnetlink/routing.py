@@ -1,0 +1,146 @@
+"""Requests about routes and routing rules, IPv4 and IPv6 (pure). Formats: linux/rtnetlink.h, linux/fib_rules.h."""
+
+import socket
+import struct
+from typing import NamedTuple
+
+from pyswarm.worker.network.netlink import attribute, attributes, nested
+from pyswarm.worker.network.rtnetlink import wire
+from pyswarm.worker.network.rtnetlink.wire import NEW, PUT, Request
+
+_NEWROUTE, _DELROUTE, _GETROUTE, _NEWRULE, _DELRULE, _GETRULE = 24, 25, 26, 32, 33, 34
+_DESTINATION, _LINK, _GATEWAY, _METRIC, _SOURCE, _METRICS, _TABLE = 1, 4, 5, 6, 7, 8, 15
+_METRIC_MTU = 2
+_RULE_PRIORITY, _RULE_MARK, _RULE_TABLE, _RULE_MASK, _RULE_PROTOCOL = 6, 10, 15, 16, 21
+_TO_TABLE = 1
+_SCOPE_LINK, _SCOPE_ANY = 253, 255
+_ON_LINK = 4
+_USUAL_METRIC: dict[int, int] = {socket.AF_INET: 0, socket.AF_INET6: 1024}
+
+MAIN_TABLE = 254
+KERNEL_PROTOCOL, STATIC_PROTOCOL = 2, 4
+"""What a route or a rule names as its maker."""
+
+UNICAST, BLACKHOLE, UNREACHABLE = 1, 6, 7
+"""Kinds of routes."""
+
+_HEAD = struct.Struct("=BBBBBBBBI")
+
+
+class Route(NamedTuple):
+    """`destination` is the first address of a subnet: "0.0.0.0" or "::" with length 0 for all.
+
+    `is_on_link`: the gateway counts as a neighbour on `link`, whatever its address. `mtu` and `metric` 0 are the usual.
+    """
+
+    destination: str
+    prefix_length: int
+    link: int = 0
+    gateway: str = ""
+    is_on_link: bool = False
+    mtu: int = 0
+    source: str = ""
+    table: int = MAIN_TABLE
+    protocol: int = STATIC_PROTOCOL
+    kind: int = UNICAST
+    metric: int = 0
+
+
+class Rule(NamedTuple):
+    """Packets whose mark has the bits of `mark` within `mask` are routed by `table`."""
+
+    family: int
+    priority: int
+    table: int
+    mark: int = 0
+    mask: int = 0
+    protocol: int = KERNEL_PROTOCOL
+
+
+def put_route(route: Route) -> Request:
+    """Add a route, in the place of the one to the same destination if there is one."""
+    is_direct = route.kind == UNICAST and not route.gateway
+    return _NEWROUTE, PUT, _route(route, _SCOPE_LINK if is_direct else 0)
+
+
+def new_route(route: Route) -> Request:
+    """Add a route unless there is one to the same destination."""
+    return _NEWROUTE, NEW, put_route(route)[2]
+
+
+def del_route(route: Route) -> Request:
+    return _DELROUTE, 0, _route(route._replace(mtu=0, is_on_link=False), _SCOPE_ANY)
+
+
+def default_route(gateway: str) -> Request:
+    return new_route(Route("::" if ":" in gateway else "0.0.0.0", 0, gateway=gateway))
+
+
+def get_routes(family: int, table: int) -> Request:
+    return _GETROUTE, 0, _HEAD.pack(family, 0, 0, 0, 0, 0, 0, 0, 0) + wire.number(_TABLE, table)
+
+
+def decode_route(body: bytes) -> Route | None:
+    """Return None for a route that is none of IP."""
+    family, length, _, _, _, protocol, _, kind, flags = _HEAD.unpack_from(body)
+    if family not in _USUAL_METRIC:
+        return None
+    found = attributes(body[_HEAD.size :])
+    metric = wire.read_number(found.get(_METRIC))
+    return Route(
+        destination=wire.read_address(found.get(_DESTINATION)) or ("0.0.0.0" if family == socket.AF_INET else "::"),
+        prefix_length=length,
+        link=wire.read_number(found.get(_LINK)) if kind == UNICAST else 0,
+        gateway=wire.read_address(found.get(_GATEWAY)),
+        is_on_link=bool(flags & _ON_LINK),
+        mtu=wire.read_number(attributes(found.get(_METRICS, b"")).get(_METRIC_MTU)),
+        source=wire.read_address(found.get(_SOURCE)),
+        table=wire.read_number(found.get(_TABLE)),
+        protocol=protocol,
+        kind=kind,
+        metric=0 if metric == _USUAL_METRIC[family] else metric,
+    )
+
+
+def new_rule(rule: Rule) -> Request:
+    body = _HEAD.pack(rule.family, 0, 0, 0, 0, 0, 0, _TO_TABLE, 0)
+    body += wire.number(_RULE_PRIORITY, rule.priority) + wire.number(_RULE_TABLE, rule.table)
+    if rule.mask:
+        body += wire.number(_RULE_MARK, rule.mark) + wire.number(_RULE_MASK, rule.mask)
+    return _NEWRULE, NEW, body + attribute(_RULE_PROTOCOL, bytes([rule.protocol]))
+
+
+def del_rule(rule: Rule) -> Request:
+    return _DELRULE, 0, new_rule(rule)[2]
+
+
+def get_rules(family: int) -> Request:
+    return _GETRULE, 0, _HEAD.pack(family, 0, 0, 0, 0, 0, 0, 0, 0)
+
+
+def decode_rule(body: bytes) -> Rule:
+    """Of what else a rule may ask of packets, nothing is told."""
+    found = attributes(body[_HEAD.size :])
+    numbers = (wire.read_number(found.get(kind)) for kind in (_RULE_PRIORITY, _RULE_TABLE, _RULE_MARK, _RULE_MASK))
+    priority, table, mark, mask = numbers
+    return Rule(body[0], priority, table, mark, mask, found.get(_RULE_PROTOCOL, b"\0")[0])
+
+
+def _route(route: Route, scope: int) -> bytes:
+    family, flags = wire.family_of(route.destination), _ON_LINK if route.is_on_link else 0
+    parts = [
+        _HEAD.pack(family, route.prefix_length, 0, 0, 0, route.protocol, scope, route.kind, flags),
+        wire.number(_TABLE, route.table),
+        wire.address(_DESTINATION, route.destination),
+    ]
+    if route.link:
+        parts.append(wire.number(_LINK, route.link))
+    if route.gateway:
+        parts.append(wire.address(_GATEWAY, route.gateway))
+    if route.source:
+        parts.append(wire.address(_SOURCE, route.source))
+    if route.metric:
+        parts.append(wire.number(_METRIC, route.metric))
+    if route.mtu:
+        parts.append(nested(_METRICS, wire.number(_METRIC_MTU, route.mtu)))
+    return b"".join(parts)

@@ -1,0 +1,47 @@
+"""What the requests of rtnetlink have in common: their shape, their flags, and how values are written (pure)."""
+
+import socket
+import struct
+
+from pyswarm.worker.network.netlink import attribute
+
+Request = tuple[int, int, bytes]
+"""(message type, flags, body) of a request."""
+
+_REPLACE, _EXCLUSIVE, _CREATE = 0x100, 0x200, 0x400
+NEW = _CREATE | _EXCLUSIVE
+"""Refused with EEXIST where the thing is there."""
+PUT = _CREATE | _REPLACE
+"""Takes the place of what is there."""
+
+
+def text(kind: int, value: str) -> bytes:
+    return attribute(kind, value.encode() + b"\0")
+
+
+def number(kind: int, value: int) -> bytes:
+    return attribute(kind, struct.pack("=I", value))
+
+
+def hardware(kind: int, address: str) -> bytes:
+    return attribute(kind, bytes.fromhex(address.replace(":", "")))
+
+
+def address(kind: int, value: str) -> bytes:
+    return attribute(kind, socket.inet_pton(family_of(value), value))
+
+
+def family_of(value: str) -> socket.AddressFamily:
+    return socket.AF_INET6 if ":" in value else socket.AF_INET
+
+
+def read_text(value: bytes | None) -> str:
+    return (value or b"").rstrip(b"\0").decode(errors="replace")
+
+
+def read_number(value: bytes | None) -> int:
+    return int(struct.unpack("=I", value)[0]) if value else 0
+
+
+def read_address(value: bytes | None) -> str:
+    return socket.inet_ntop(socket.AF_INET if len(value) == 4 else socket.AF_INET6, value) if value else ""

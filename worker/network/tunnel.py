@@ -1,0 +1,150 @@
+"""One VXLAN device that learns nothing: for each peer it has a permanent neighbour and an FDB entry.
+
+A packet for a peer is routed by way of its stand-in, as a gateway on this link. Routes, addresses and rules are the
+caller's. Methods block for a moment: call them from one worker thread.
+"""
+
+import errno
+import os
+from collections.abc import Collection, Iterable
+from contextlib import ExitStack
+from ipaddress import IPv6Address, ip_address
+from pathlib import Path
+from typing import NamedTuple
+
+from pyswarm.proto.errors import FailedPrecondition
+from pyswarm.proto.model.network_views import Peer
+from pyswarm.worker.network import rtnetlink
+from pyswarm.worker.network.data_path import stand_in, tunnel_hardware_address
+from pyswarm.worker.network.rtnetlink import GONE, Door, FdbEntry, Link, Neighbour, Request, Vxlan
+from pyswarm.worker.network.views import Turn
+
+_STAND_INS6 = int(IPv6Address("fe80::f000:0"))
+
+
+class End(NamedTuple):
+    """This node's end of a tunnel: its number, its data address, the UDP port, and the size of what goes in.
+
+    `has_ipv6`: IPv6 goes in as well, so each peer is a neighbour for that, too, as `stand_in6`.
+    """
+
+    number: int
+    address: str
+    port: int
+    mtu: int
+    has_ipv6: bool = False
+
+
+def stand_in6(node_number: int) -> str:
+    """Return the gateway of IPv6 routes to a node: the kernel takes none of IPv4 for them."""
+    return str(IPv6Address(_STAND_INS6 + node_number))
+
+
+def can_reach(own_address: str, peer: Peer) -> bool:
+    """Whether a tunnel can lead to a peer: it is over IPv4 or over IPv6, never both."""
+    return bool(peer.address) and (":" in peer.address) == (":" in own_address)
+
+
+class Tunnel:
+    """The device `name` in the namespace of `door`; the doors stay the caller's.
+
+    With `made_at`, a door of another namespace and the path of the device's own, its UDP socket is in that other one.
+    """
+
+    def __init__(self, name: str, vni: int, door: Door, *, made_at: tuple[Door, Path] | None = None) -> None:
+        self.name = name
+        self.index = 0
+        """The device's index since the last `converge`, or 0. Routes and addresses go with a device made anew."""
+        self._vni = vni
+        self._door = door
+        self._made_at = made_at
+        self._end: End | None = None
+
+    def converge(self, end: End, peers: Collection[Peer]) -> None:
+        """Have the device be there and up, with these peers. It is made anew only for another port, address or number.
+
+        Raises FailedPrecondition when the kernel has no VXLAN or another program has the port.
+        """
+        link = self._device(end)
+        if not link.is_up or link.mtu != end.mtu:
+            self._put_up(end)
+        self.index, self._end = link.ifindex, end
+        self._change(
+            {*self._door.neighbours(self.index), *self._door.fdb_entries(self.index)},
+            {entry for peer in peers for entry in self._entries(peer)},
+        )
+
+    def follow(self, turns: Iterable[Turn[Peer]]) -> None:
+        """Take in peers that came, went or have another address, after a `converge`."""
+        had: set[Neighbour | FdbEntry] = set()
+        wanted: set[Neighbour | FdbEntry] = set()
+        for old, new in turns:
+            had.update(self._entries(old))
+            wanted.update(self._entries(new))
+        self._change(had, wanted)
+
+    def remove(self) -> None:
+        """Remove the device, and so its UDP socket and the routes through it, if it is there."""
+        self._door.ask([rtnetlink.del_link(self.name)], accept=GONE)
+        self.index, self._end = 0, None
+
+    def _device(self, end: End) -> Link:
+        vxlan = Vxlan(self._vni, end.port, str(ip_address(end.address)))
+        hardware_address = tunnel_hardware_address(end.number)
+        link = self._door.link(self.name)
+        if link is not None and (link.vxlan, link.hardware_address) == (vxlan, hardware_address):
+            return link
+        self.remove()
+        with ExitStack() as stack:
+            door, namespace = self._door, None
+            if self._made_at is not None:
+                door, namespace = self._made_at[0], os.open(self._made_at[1], os.O_RDONLY | os.O_CLOEXEC)
+                stack.callback(os.close, namespace)
+            try:
+                door.ask([rtnetlink.new_vxlan(self.name, hardware_address, vxlan, namespace=namespace)])
+            except OSError as error:
+                if error.errno != errno.EOPNOTSUPP:
+                    raise
+                raise FailedPrecondition(
+                    "this node's kernel has no VXLAN, which packets between nodes travel in",
+                    remedy="Load it with `modprobe vxlan`, or start the machine with a kernel that has it.",
+                ) from error
+        return self._door.existing_link(self.name)
+
+    def _put_up(self, end: End) -> None:
+        try:
+            self._door.ask([rtnetlink.set_link(self.name, up=True, mtu=end.mtu)])
+        except OSError as error:
+            if error.errno != errno.EADDRINUSE:
+                raise
+            self.remove()
+            raise FailedPrecondition(
+                f"another program of this node has the data path port, udp {end.port}",
+                remedy=f"Stop it (`ss -ulpn sport = {end.port}` names it), or give the cluster another data path port.",
+            ) from error
+
+    def _entries(self, peer: Peer | None) -> list[Neighbour | FdbEntry]:
+        assert self._end is not None, "converge comes first"
+        if peer is None or peer.number == self._end.number or not can_reach(self._end.address, peer):
+            return []
+        hardware_address = tunnel_hardware_address(peer.number)
+        gateways = [stand_in(peer.number), *([stand_in6(peer.number)] if self._end.has_ipv6 else [])]
+        return [
+            FdbEntry(self.index, hardware_address, str(ip_address(peer.address))),
+            *(Neighbour(self.index, gateway, hardware_address) for gateway in gateways),
+        ]
+
+    def _change(self, had: set[Neighbour | FdbEntry], wanted: set[Neighbour | FdbEntry]) -> None:
+        """What changes is replaced in one step: the peer is never without its entry."""
+        come = wanted - had
+        replaced = {entry[:2] for entry in come}
+        self._door.ask([_put(entry) for entry in sorted(come)])
+        self._door.ask([_delete(entry) for entry in sorted(had - wanted) if entry[:2] not in replaced], accept=GONE)
+
+
+def _put(entry: Neighbour | FdbEntry) -> Request:
+    return rtnetlink.put_neighbour(entry) if isinstance(entry, Neighbour) else rtnetlink.put_fdb_entry(entry)
+
+
+def _delete(entry: Neighbour | FdbEntry) -> Request:
+    return rtnetlink.del_neighbour(entry) if isinstance(entry, Neighbour) else rtnetlink.del_fdb_entry(entry)
