@@ -1,0 +1,145 @@
+"""What a network is to the nodes that have containers on it: its settings, endpoints, services and peers (pure).
+
+Each follows from stored objects alone. Keeping them up as the store changes is network_table.py's matter, published
+ports are mesh.py's.
+"""
+
+from collections.abc import Iterator
+from operator import attrgetter
+from typing import Final
+
+from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.manager.tasks.placement import is_lost
+from pyswarm.proto.codec.placeholders import filled_in
+from pyswarm.proto.model.network_views import Endpoint, NetworkNews, NetworkService, NetworkSettings, Peer
+from pyswarm.proto.model.networks import BRIDGE, MTU_OPTION
+from pyswarm.proto.model.objects import Attachment, Network, Node, Revision, Service, Task
+from pyswarm.proto.model.states import TaskState
+
+NAME_MAX: Final = 253
+"""Characters of a host's name (RFC 1035). What a node calls itself is handed to all its peers."""
+
+
+def whole_news(seen: Snapshot, network: Network) -> NetworkNews:
+    """Return all there is of a network, at a cost that depends on its services' tasks."""
+    on_nodes = [*_tasks_on(seen, network.id), *_attachments_on(seen, network.id)]
+    peers = {peer.number: peer for _, peer in on_nodes}
+    services = (services_on(service)[network.id] for service in seen.found_by(Service, "network", network.id))
+    return NetworkNews(
+        network.id,
+        settings_of(network),
+        endpoints=tuple(sorted((endpoint for endpoint, _ in on_nodes), key=attrgetter("address"))),
+        services=tuple(services),
+        peers=tuple(peers[number] for number in sorted(peers)),
+    )
+
+
+def _tasks_on(seen: Snapshot, network_id: str) -> Iterator[tuple[Endpoint, Peer]]:
+    revisions = {revision.id: revision for revision in seen.found_by(Revision, "network", network_id)}
+    for service_id in sorted({revision.service_id for revision in revisions.values()}):
+        for task in seen.tasks_of_service(service_id):
+            revision, node = revisions.get(task.revision_id), seen.node(task.node_id)
+            if revision is None or node is None or not is_placed(task) or (peer := reached_as(node)) is None:
+                continue
+            if (endpoint := endpoints_of(task, revision, node).get(network_id)) is not None:
+                yield endpoint, peer
+
+
+def _attachments_on(seen: Snapshot, network_id: str) -> Iterator[tuple[Endpoint, Peer]]:
+    for attachment in seen.found_by(Attachment, "network", network_id):
+        if (peer := reached_as(seen.node(attachment.node_id))) is not None:
+            yield attached_endpoint(attachment, peer.number), peer
+
+
+def settings_of(network: Network) -> NetworkSettings:
+    spec, subnets = network.spec, network.subnets
+    mtu = spec.options.get(MTU_OPTION, "")
+    return NetworkSettings(
+        name=spec.name,
+        subnet=subnets[0].subnet if subnets else "",
+        gateway=subnets[0].gateway if subnets else "",
+        subnet6=subnets[1].subnet if has_ipv6(network) else "",
+        mtu=int(mtu) if mtu.isdecimal() else 0,
+        is_internal=spec.internal,
+        is_encrypted=spec.is_encrypted,
+        is_local=spec.driver == BRIDGE,
+    )
+
+
+def has_ipv6(network: Network | None) -> bool:
+    return network is not None and len(network.subnets) > 1
+
+
+def peer_of(node: Node | None) -> Peer | None:
+    """Return where packets for a node go; None for one that has not said so."""
+    if node is None or not node.number or (path := node.description.data_path) is None or not path.address:
+        return None
+    return Peer(node.number, node.description.hostname[:NAME_MAX], path.address, path.mtu, path.public_key)
+
+
+def reached_as(node: Node | None) -> Peer | None:
+    """Return the peer behind which a node's containers are; None while they must be taken for dead."""
+    return None if is_lost(node) else peer_of(node)
+
+
+def is_placed(task: Task) -> bool:
+    """Whether a task has its node and has not ended."""
+    return TaskState.ASSIGNED <= task.status.state <= TaskState.RUNNING
+
+
+def is_serving(task: Task) -> bool:
+    """Whether a task is to get new connections."""
+    return task.status.state is TaskState.RUNNING and task.is_wanted and not task.status.is_shut
+
+
+def addresses_of(task: Task, revision: Revision) -> dict[str, str]:
+    """Return a task's addresses by the id of their network. It has none on a network that is built in."""
+    references = revision.task_template.networks
+    return {reference.network_id: address for reference, address in zip(references, task.addresses, strict=False)}
+
+
+def endpoints_of(task: Task, revision: Revision, node: Node) -> dict[str, Endpoint]:
+    """Return the endpoints of a task that is placed, by the id of their network."""
+    name = f"{revision.service_name}.{task.slot or task.node_id}.{task.id}"
+    aliases, serves = _host_names(task, revision, node, name), is_serving(task)
+    return {
+        network_id: Endpoint(address, node.number, task.id, name, aliases, task.service_id, serves)
+        for network_id, address in addresses_of(task, revision).items()
+    }
+
+
+def _host_names(task: Task, revision: Revision, node: Node, name: str) -> tuple[str, ...]:
+    """Return the host name that the spec gives the container, as its node fills it in."""
+    hostname = revision.task_template.container_spec.hostname
+    if not hostname:
+        return ()
+    values = {
+        ".Service.ID": task.service_id,
+        ".Service.Name": revision.service_name,
+        ".Node.ID": node.id,
+        ".Node.Hostname": node.description.hostname,
+        ".Node.Platform.OS": node.description.platform.os,
+        ".Node.Platform.Architecture": node.description.platform.architecture,
+        ".Task.ID": task.id,
+        ".Task.Name": name,
+        ".Task.Slot": str(task.slot),
+    }
+    hostname = filled_in(hostname, values)
+    return (hostname,) if 0 < len(hostname) <= NAME_MAX else ()
+
+
+def attached_endpoint(attachment: Attachment, node_number: int) -> Endpoint:
+    return Endpoint(
+        attachment.address, node_number, attachment.container_id, attachment.name, attachment.aliases, is_serving=True
+    )
+
+
+def services_on(service: Service) -> dict[str, NetworkService]:
+    """Return what a service is on each of its networks, by their ids."""
+    virtual = {each.network_id: each.address for each in service.virtual_addresses}
+    return {
+        on.network_id: NetworkService(
+            service.id, service.spec.name, service.stack, on.aliases, virtual.get(on.network_id, "")
+        )
+        for on in service.spec.task_template.networks
+    }
