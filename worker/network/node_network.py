@@ -19,6 +19,7 @@ from pyswarm.proto.codec.name_servers import loopback_resolver
 from pyswarm.proto.codec.node_settings.record import NodeSettings
 from pyswarm.proto.errors import AlreadyExists, Internal, InvalidArgument
 from pyswarm.proto.log import get_logger
+from pyswarm.proto.model.networks import DataPath, NetworkTrouble
 from pyswarm.proto.paths import NodePaths
 from pyswarm.worker.network import namespaces
 from pyswarm.worker.network.addresses import Addresses
@@ -29,6 +30,7 @@ from pyswarm.worker.network.links import Links
 from pyswarm.worker.network.nft import PacketFilter
 from pyswarm.worker.network.plan import BRIDGE, TABLE, Published, host_link, is_astray, ruleset
 from pyswarm.worker.network.routes import Route, routes
+from pyswarm.worker.network.views import Changes, Views
 
 log = get_logger(__name__)
 
@@ -39,6 +41,23 @@ LOOK_SECONDS = 5.0
 
 Ports = Sequence[tuple[str, int, int]]
 """(protocol, published port, target port) of each port a task publishes."""
+
+
+class Joining(Struct, frozen=True, omit_defaults=True):
+    """How a container is joined to its machine.
+
+    `link` is what it calls its link to the gateway; with "" it has its loopback alone, and no address. One that
+    `is_apart` meets the node's other containers only at published ports. Unless it `may_call_out`, it only answers.
+    """
+
+    link: str = "eth0"
+    is_apart: bool = False
+    has_ipv6: bool = False
+    may_call_out: bool = True
+
+
+PLAIN = Joining()
+"""Of a container without networks."""
 
 
 class Attachment(Struct, frozen=True):
@@ -73,12 +92,13 @@ class NodeNetwork:
         self._links: Links | None = None
         self._filter: PacketFilter | None = None
         self._others: OtherFirewalls | None = None
+        self._views = Views()
         self._looked_at = 0
         """Which generation of the machine's rules lets containers' packets through."""
         self._conntrack: Conntrack | None = None
 
     @classmethod
-    def of_node(cls, paths: NodePaths, settings: NodeSettings) -> "NodeNetwork":
+    def of_node(cls, paths: NodePaths, settings: NodeSettings, data_path: DataPath | None = None) -> "NodeNetwork":
         """Return the network of the node at `paths`."""
         return cls(
             state_file=paths.network_file,
@@ -110,7 +130,7 @@ class NodeNetwork:
             except (Internal, OSError) as error:
                 log.warning("the node's rules cannot be looked at or restored now", reason=str(error))
 
-    async def attach(self, task_id: str) -> Attachment:
+    async def attach(self, task_id: str, joining: Joining = PLAIN) -> Attachment:
         """Give a task its namespace and address; the same ones when asked again."""
         address = self._addresses.held.get(task_id)
         # The subnet may be another one since the machine was started.
@@ -153,6 +173,18 @@ class NodeNetwork:
         self._addresses.take_back(task_id)
         if len(self._subnets) > 1:
             await self._leave_former_subnets()
+
+    async def converge(self, views: Views) -> None:
+        """Take note of what the node is told of the mesh."""
+        self._views = views
+
+    async def follow(self, views: Views, changes: Changes) -> None:
+        """Take note of what has changed of the mesh."""
+        self._views = views
+
+    def troubles(self) -> tuple[NetworkTrouble, ...]:
+        """Return what keeps published ports from answering on this node."""
+        return ()
 
     async def remove_everything(self) -> None:
         """Leave the node's network as it was before: for a node that leaves its cluster."""

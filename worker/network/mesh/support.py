@@ -1,0 +1,31 @@
+"""Whether this machine can take part in the routing mesh. Whether it has VXLAN is not asked here."""
+
+from contextlib import closing
+from functools import cache
+
+from pyswarm.proto.errors import FailedPrecondition, Internal
+from pyswarm.worker.network.nft import PacketFilter
+
+_TRIAL = """\
+create table netdev pyswarm_trial
+add chain netdev pyswarm_trial out { type filter hook egress device "lo" priority 0; }
+create table netdev pyswarm_trial
+"""
+"""The last line fails everywhere, so nothing comes into force; nft quotes each line that was refused."""
+
+
+@cache
+def lacks() -> str:
+    """Return in words what the machine lacks for the mesh, "" for nothing. Changes nothing.
+
+    The kernel is asked rather than its version: distributions bring the hook to older ones, or leave it out.
+    """
+    try:
+        with closing(PacketFilter()) as packet_filter:
+            packet_filter.run(_TRIAL)
+    except FailedPrecondition as error:
+        return error.message
+    except (Internal, OSError) as error:
+        if "egress" in str(error) or "exists" not in str(error):
+            return "nftables has no egress hook here, which takes Linux 5.16 and nft 1.0.1"
+    return ""
