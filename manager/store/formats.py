@@ -13,6 +13,7 @@ version has stored is never taken away: the next one has to read it.
 from collections.abc import Callable, Iterable, Mapping
 from enum import Enum
 from functools import cache
+from operator import attrgetter
 from typing import Any, Final, get_args
 
 from msgspec import NODEFAULT, Struct
@@ -104,11 +105,11 @@ def _finder(record: type[Struct], news: frozenset[str]) -> Callable[[Any], str]:
         return lambda _: record.__name__
     if record in (Delete, Expect):
         return lambda change: name if (name := KIND_NAMED[change.kind].record.__name__) in news else ""
-    members = _to_look_at(record, news)
+    members = [(name in news and name, attrgetter(path), default) for name, path, default in _to_look_at(record, news)]
 
     def find(value: Any) -> str:
-        for name, member, default in members:
-            if (held := getattr(value, member)) != default and (found := name if name in news else _used(held, news)):
+        for name, read, default in members:
+            if (held := read(value)) != default and (found := name or _used(held, news)):
                 return found
         return ""
 
@@ -117,7 +118,7 @@ def _finder(record: type[Struct], news: frozenset[str]) -> Callable[[Any], str]:
 
 @cache
 def _to_look_at(record: type[Struct], news: frozenset[str]) -> tuple[tuple[str, str, object], ...]:
-    """Return the full name, the name and the default of the members that are new, or may hold something that is.
+    """Return the full name, the path and the default of the members that are new, or may hold something that is.
 
     While managers are upgraded every write is looked at, and most are steps of tasks: little can be new in them.
     """
@@ -125,10 +126,16 @@ def _to_look_at(record: type[Struct], news: frozenset[str]) -> tuple[tuple[str, 
     found: list[tuple[str, str, object]] = []
     for field in fields(record):
         name = f"{record.__name__}.{field.name}"
-        if name in news or not owners.isdisjoint(kind.__name__ for kind in _within(field.type)):
+        if name not in news and _is_record(field.type) and field.type.__name__ not in news:
+            found += [(full, f"{field.name}.{path}", default) for full, path, default in _to_look_at(field.type, news)]
+        elif name in news or not owners.isdisjoint(kind.__name__ for kind in _within(field.type)):
             default = field.default if field.default_factory is NODEFAULT else field.default_factory()
             found.append((name, field.name, default))
     return tuple(found)
+
+
+def _is_record(annotation: Any) -> bool:
+    return isinstance(annotation, type) and issubclass(annotation, Struct)
 
 
 @cache

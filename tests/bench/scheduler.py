@@ -26,12 +26,14 @@ from typing import NamedTuple
 sys.path.insert(0, str(Path(__file__).parents[1]))
 
 from lib.builders import a_cluster, a_node, a_revision, a_service, a_task
+from msgspec.structs import replace
 
 from pyswarm.manager.leader.placing import Placing
 from pyswarm.manager.memory import use_huge_pages
 from pyswarm.manager.raft.fake import SingleNodeConsensus
 from pyswarm.manager.store.changes import Change, Create
 from pyswarm.manager.store.collector import set_up_collector
+from pyswarm.manager.store.formats import FORMAT
 from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import Writer
 from pyswarm.proto.clock import SYSTEM_CLOCK
@@ -70,7 +72,8 @@ async def _load(writer: Writer, changes: list[Change]) -> None:
 
 
 async def _fill(writer: Writer, nodes: int, tasks: int, is_constrained: bool) -> None:
-    await _load(writer, [Create(a_cluster(version=0))])
+    # As a cluster is that is not being upgraded: until then every write is searched for what is new.
+    await _load(writer, [Create(replace(a_cluster(version=0), format=FORMAT))])
     # A third of the nodes has what a quarter of the tasks needs.
     labels = [{"fast": "yes"} if n % 3 == 0 else {} for n in range(nodes)]
     await _load(writer, [Create(a_node(f"n{n:06}", labels=labels[n], version=0)) for n in range(nodes)])
