@@ -35,6 +35,7 @@ from pyswarm.proto.codec.mount_target import is_kernels_place
 from pyswarm.proto.codec.validate_surroundings import is_namespaced_sysctl
 from pyswarm.proto.codec.volume_name import check_volume_name
 from pyswarm.proto.errors import InvalidArgument
+from pyswarm.proto.model.networks import HOST
 from pyswarm.proto.model.resources import MEMORY_LIMIT_MIN_BYTES, PIDS_MAX
 from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.proto.v1 import types_pb2 as types
@@ -89,11 +90,11 @@ def build(container_id: str, config: pb.ContainerConfig, image: Mapping[str, Any
         linux=Linux(
             namespaces=(
                 *(Namespace(kind) for kind in ("pid", "mount", "uts", "ipc", "cgroup")),
-                Namespace("network", config.network_namespace),
+                *(() if config.network_namespace == HOST else (Namespace("network", config.network_namespace),)),
             ),
             cgroups_path=f"/{host.cgroup_parent}/{container_id}",
             resources=_resources(limits_of(config.limits)),
-            sysctl={**defaults.SYSCTL, **_sysctls(config.sysctls)},
+            sysctl=_sysctls(config),
             masked_paths=defaults.MASKED_PATHS,
             readonly_paths=defaults.READONLY_PATHS,
         ),
@@ -189,13 +190,14 @@ def _with_ulimits(spec: Spec, wanted: Sequence[types.Ulimit]) -> Spec:
     return msgspec.structs.replace(spec, process=process)
 
 
-def _sysctls(wanted: Mapping[str, str]) -> dict[str, str]:
+def _sysctls(config: pb.ContainerConfig) -> dict[str, str]:
     """Only what the container's own namespaces hold: any other setting is the machine's."""
-    for key, value in wanted.items():
-        if not is_namespaced_sysctl(key):
+    has_own_network = config.network_namespace != HOST
+    for key, value in config.sysctls.items():
+        if not is_namespaced_sysctl(key) or (key.startswith(("net.", "net/")) and not has_own_network):
             raise InvalidArgument(f"sysctl {key} is not the container's own", remedy="Set it on the machine.")
         _no_nul(value, f"the sysctl {key}")
-    return dict(wanted)
+    return {**(defaults.SYSCTL if has_own_network else {}), **config.sysctls}
 
 
 def _default_mounts(host: HostFacts) -> tuple[Mount, ...]:

@@ -4,6 +4,7 @@ from collections.abc import Sequence
 
 from pyswarm.proto.codec.name_servers import is_on_loopback, name_servers
 from pyswarm.proto.errors import InvalidArgument
+from pyswarm.proto.model.networks import HOST
 from pyswarm.proto.v1 import runtime_pb2 as pb
 
 _LOOPBACK = """127.0.0.1\tlocalhost
@@ -37,7 +38,9 @@ def resolv_conf(config: pb.ContainerConfig, machine: str) -> str:
     `machine` is the machine's own file.
     """
     servers, search, options = list(config.dns_servers), list(config.dns_search), list(config.dns_options)
-    if not servers:
+    if not servers and config.network_namespace == HOST:
+        servers = name_servers(machine)
+    elif not servers:
         reached = (_reached_at(server, config.machines_resolver) for server in name_servers(machine))
         servers = [server for server in dict.fromkeys(reached) if server]
     for line in machine.splitlines():

@@ -32,6 +32,7 @@ from pyswarm.agent_runtime.kernel.seccomp import SeccompFilters
 from pyswarm.agent_runtime.volume.declared import mounts_of
 from pyswarm.agent_runtime.volume.volumes import Volumes
 from pyswarm.proto.errors import NotFound
+from pyswarm.proto.model.networks import HOST
 from pyswarm.proto.v1 import types_pb2 as types
 
 _DIRECTORY = os.O_DIRECTORY | os.O_CLOEXEC
@@ -110,7 +111,7 @@ class Preparer:
         has_stdin = record.config.open_stdin and not spec.process.terminal
         given = of_daemon(spec, cgroup_files=len(cgroup_files), has_stdin=has_stdin)
         opened_by_name = {"rootfs": rootfs}
-        if record.config.network_namespace:
+        if record.config.network_namespace not in ("", HOST):
             opened_by_name["namespace network"] = keep(opening.network_namespace(record.config.network_namespace))
         terminal = None
         for name, mount in _handed_over(spec, given):

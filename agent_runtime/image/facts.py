@@ -40,6 +40,7 @@ def read_facts(digest: str, manifest: Manifest, config: Mapping[str, Any]) -> Fa
         created_at=_created(config),
         platform=platform,
         healthcheck=_healthcheck(config),
+        exposed_tcp_ports=_exposed_tcp_ports(config),
         shell=config["config"].get("Shell", ()),
     )
     stack = diff_ids(config, digest)
@@ -51,6 +52,12 @@ def _created(config: Mapping[str, Any]) -> float:
         return datetime.fromisoformat(str(config.get("created", ""))).timestamp()
     except ValueError:
         return 0.0
+
+
+def _exposed_tcp_ports(config: Mapping[str, Any]) -> list[int]:
+    """Return the ports in keys like "80/tcp" and "80"."""
+    numbers = [key.lower().removesuffix("/tcp") for key in config["config"].get("ExposedPorts") or ()]
+    return sorted({int(number) for number in numbers if number.isdecimal() and len(number) <= len("65535")})
 
 
 def _healthcheck(config: Mapping[str, Any]) -> types_pb2.HealthConfig | None:

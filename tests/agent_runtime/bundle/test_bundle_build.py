@@ -288,3 +288,16 @@ def test_limits_and_settings_are_set_over_our_own() -> None:
     assert "net.ipv4.ping_group_range" in spec.linux.sysctl
     with pytest.raises(InvalidArgument, match="no limit called 'files'"):
         spec_of(ulimits=[types.Ulimit(name="files")])
+
+
+def test_a_container_on_the_machines_network_changes_none_of_its_settings() -> None:
+    spec = spec_of(network_namespace="host", sysctls={"kernel.msgmax": "100"})
+    assert "network" not in [namespace.type for namespace in spec.linux.namespaces]
+    assert spec.linux.sysctl == {"kernel.msgmax": "100"}
+    with pytest.raises(InvalidArgument, match="not the container's own"):
+        spec_of(network_namespace="host", sysctls={"net.core.somaxconn": "1"})
+
+
+def test_a_container_on_the_machines_network_asks_the_resolver_on_its_loopback() -> None:
+    config = pb.ContainerConfig(network_namespace="host")
+    assert etc_files.resolv_conf(config, "nameserver 127.0.0.53\n") == "nameserver 127.0.0.53\n"
