@@ -10,7 +10,7 @@ from pyswarm.agent_runtime.container.facts import Froze
 from pyswarm.agent_runtime.container.inventory import Inventory
 from pyswarm.agent_runtime.container.launch import Launcher
 from pyswarm.agent_runtime.container.life import Do
-from pyswarm.agent_runtime.container.record import LOST_EXIT_CODE, Outcome, Phase
+from pyswarm.agent_runtime.container.record import LOST_EXIT_CODE, Ending, Phase
 from pyswarm.agent_runtime.container.recovery import Discovery, Fate
 from pyswarm.agent_runtime.container.spawner.client import SpawnerClient
 from pyswarm.agent_runtime.container.state_directory import StateDirectory
@@ -68,7 +68,7 @@ class Adoption:
             entry.open_output(self._clock)
         if found.fate is Fate.LOST:
             entry.close_output()
-            outcome = Outcome(LOST_EXIT_CODE, self._clock.now(), error=found.reason)
+            outcome = Ending(LOST_EXIT_CODE, self._clock.now(), error=found.reason)
             self._endings.end_without_remains(entry, outcome)
         elif found.fate is Fate.ENDED:
             self._endings.on_exit(found.record.id, None)

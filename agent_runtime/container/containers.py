@@ -16,7 +16,7 @@ from pyswarm.agent_runtime.container.launch import CannotStart, Launcher
 from pyswarm.agent_runtime.container.life import Do, Wish, grant
 from pyswarm.agent_runtime.container.logs.drivers import settings_of
 from pyswarm.agent_runtime.container.prepare import Preparer
-from pyswarm.agent_runtime.container.record import Created, Outcome, Record, check_id, parse_signal
+from pyswarm.agent_runtime.container.record import Created, Ending, Record, check_id, parse_signal
 from pyswarm.agent_runtime.container.removal import Removals
 from pyswarm.agent_runtime.container.stopping import Stopping
 from pyswarm.agent_runtime.container.turns import Turns
@@ -147,7 +147,7 @@ class Containers:
             started = await self._launcher.start(entry)
         except CannotStart as error:
             entry.close_output()
-            outcome = Outcome(error.exit_code, self._clock.now(), error=error.reason)
+            outcome = Ending(error.exit_code, self._clock.now(), error=error.reason)
             self._endings.end_without_remains(entry, outcome)
             raise FailedPrecondition(error.reason, remedy=error.remedy) from error
         if entry.pidfd is None:

@@ -13,7 +13,7 @@ from pyswarm.agent_runtime.container.inventory import Inventory
 from pyswarm.agent_runtime.container.launch import Launcher
 from pyswarm.agent_runtime.container.life import Do
 from pyswarm.agent_runtime.container.oom_watch import OomWatch
-from pyswarm.agent_runtime.container.record import LOST_EXIT_CODE, Exited, ExitRecord, Outcome
+from pyswarm.agent_runtime.container.record import LOST_EXIT_CODE, Ending, Exited, ExitRecord
 from pyswarm.agent_runtime.container.spawner.client import SpawnerClient
 from pyswarm.agent_runtime.container.spawner.exit_watch import ExitWatch
 from pyswarm.agent_runtime.container.state_directory import StateDirectory
@@ -104,7 +104,7 @@ class Endings:
         self._ooms.forget(container_id)
         if (kills := self._cgroups.oom_kills(container_id)) > entry.record.oom_kills:
             self.on_oom_kill(container_id, kills)
-        outcome = Outcome(
+        outcome = Ending(
             exit_code=LOST_EXIT_CODE if status is None else exit_code(status),
             finished_at=record.finished_at if record else self._clock.now(),
             oom_killed=entry.record.oom_kills > 0,
@@ -116,12 +116,12 @@ class Endings:
         await self._release(container_id)
         entry.cleaned.set()
 
-    def end_without_remains(self, entry: Entry, outcome: Outcome) -> None:
+    def end_without_remains(self, entry: Entry, outcome: Ending) -> None:
         """Note the end of a container that never ran, or of which nothing is left to be cleared up."""
         self._end(entry, outcome, write=True)
         entry.cleaned.set()
 
-    def _end(self, entry: Entry, outcome: Outcome, *, write: bool) -> None:
+    def _end(self, entry: Entry, outcome: Ending, *, write: bool) -> None:
         try:
             if write:
                 self._state.write_outcome(entry.record.id, outcome)

@@ -6,7 +6,7 @@ Which of it can happen when, and what follows, is the table in `life`.
 from msgspec import Struct
 from msgspec.structs import replace
 
-from pyswarm.agent_runtime.container.record import Exited, Outcome, Record
+from pyswarm.agent_runtime.container.record import Ending, Exited, Record
 from pyswarm.agent_runtime.kernel.process import ProcessId
 from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.proto.v1 import types_pb2 as types
@@ -40,7 +40,7 @@ class HasExited(Fact, frozen=True):
 class Ended(Fact, frozen=True):
     """All is saved that will ever be known: how it ended, or why it never ran."""
 
-    outcome: Outcome
+    outcome: Ending
 
     @property
     def attributes(self) -> dict[str, object]:

@@ -53,7 +53,7 @@ class Exited(msgspec.Struct, frozen=True):
     status: int | None = None
 
 
-class Outcome(msgspec.Struct, frozen=True):
+class Ending(msgspec.Struct, frozen=True):
     """How a container ended. `finished_at`: seconds since the epoch."""
 
     exit_code: int
@@ -79,7 +79,7 @@ class Record(msgspec.Struct, frozen=True):
     process: ProcessId | None = None
     started_at: float = 0.0
     exited: Exited | None = None
-    outcome: Outcome | None = None
+    outcome: Ending | None = None
     limits: types.Resources | None = None
     """Limits that were updated since; None: those of the request."""
     paused: bool = False
@@ -133,7 +133,7 @@ class Record(msgspec.Struct, frozen=True):
         return pb.CONTAINER_PAUSED if self.paused else pb.CONTAINER_RUNNING
 
     def to_message(self, *, removed: bool = False) -> pb.Container:
-        outcome = self.outcome or Outcome(0, 0.0)
+        outcome = self.outcome or Ending(0, 0.0)
         message = pb.Container(
             id=self.id,
             config=self.config,

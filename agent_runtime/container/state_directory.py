@@ -23,7 +23,7 @@ from typing import Any, TypeVar
 import msgspec
 from google.protobuf.message import DecodeError
 
-from pyswarm.agent_runtime.container.record import Created, ExitRecord, Outcome, Record
+from pyswarm.agent_runtime.container.record import Created, Ending, ExitRecord, Record
 from pyswarm.agent_runtime.container.spawner.protocol import EXIT_FILE, PROCESS_FILE, correct_record, show_record
 from pyswarm.agent_runtime.image.config import normalised_settings
 from pyswarm.agent_runtime.kernel import numbers as n
@@ -127,7 +127,7 @@ class StateDirectory:
         calls.call("renameat2", n.AT_FDCWD, aside, n.AT_FDCWD, f"{self.root}/{record.id}".encode(), 0)
         calls.make()
 
-    def write_outcome(self, container_id: str, outcome: Outcome) -> None:
+    def write_outcome(self, container_id: str, outcome: Ending) -> None:
         self._replace(container_id, "outcome.json", msgspec.json.encode(outcome))
 
     def write_limits(self, container_id: str, limits: types.Resources) -> None:
@@ -194,7 +194,7 @@ class StateDirectory:
         process = _read(path / PROCESS_FILE, ProcessRecord)
         if process is None and (path / PROCESS_FILE).exists():
             process = _BEFORE_A_POWER_CUT
-        outcome = _read(path / "outcome.json", Outcome)
+        outcome = _read(path / "outcome.json", Ending)
         record = Record(
             path.name,
             config,

@@ -17,7 +17,7 @@ from pyswarm.agent_runtime.container.facts import (
     Thawed,
 )
 from pyswarm.agent_runtime.container.life import LIFE, Do, Move, TooLate, Wish, grant, learn
-from pyswarm.agent_runtime.container.record import Created, Exited, ExitRecord, Outcome, Phase, Record
+from pyswarm.agent_runtime.container.record import Created, Ending, Exited, ExitRecord, Phase, Record
 from pyswarm.agent_runtime.kernel.process import ProcessId
 from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.proto.v1 import runtime_pb2 as pb
@@ -26,7 +26,7 @@ from pyswarm.proto.v1 import types_pb2 as types
 NEW = Record("c", pb.ContainerConfig(image="i"), Created(1.0, "sha256:0", (), {}))
 STARTED = Started(ProcessId(5, 6), 2.0)
 EXITED = HasExited(Exited(ExitRecord(0, 3.0)))
-ENDED = Ended(Outcome(7, 3.0, error="because"))
+ENDED = Ended(Ending(7, 3.0, error="because"))
 EXAMPLES: dict[type[Fact], Fact] = {
     type(fact): fact
     for fact in (

@@ -13,7 +13,7 @@ import pytest
 from lib import runtime_process
 from lib.runtime_host import RuntimeHost
 
-from pyswarm.agent_runtime.container.record import Created, ExitRecord, Outcome, Record
+from pyswarm.agent_runtime.container.record import Created, Ending, ExitRecord, Record
 from pyswarm.agent_runtime.container.recovery import Fate, judge
 from pyswarm.agent_runtime.container.state_directory import Found, ProcessRecord, StateDirectory
 from pyswarm.agent_runtime.kernel import syscalls
@@ -286,7 +286,7 @@ async def test_stopping_still_works_for_an_adopted_orphan(host: RuntimeHost) -> 
         await host.kill("orphan")
 
 
-def found(*, machine: str = "now", exited: bool = False, outcome: Outcome | None = None, cloned: bool = True) -> Found:
+def found(*, machine: str = "now", exited: bool = False, outcome: Ending | None = None, cloned: bool = True) -> Found:
     record = Record("c", pb.ContainerConfig(), Created(0.0, "", (), {}), outcome=outcome)
     process = ProcessRecord(5, 6, 0.0, machine) if cloned else None
     return Found(record, process, ExitRecord(0, 0.0) if exited else None)
@@ -296,7 +296,7 @@ def found(*, machine: str = "now", exited: bool = False, outcome: Outcome | None
     ("container", "alive", "owned", "fate"),
     [
         pytest.param(found(cloned=False), False, False, Fate.SETTLED, id="never cloned"),
-        pytest.param(found(outcome=Outcome(0, 0.0)), False, False, Fate.SETTLED, id="ended and said so"),
+        pytest.param(found(outcome=Ending(0, 0.0)), False, False, Fate.SETTLED, id="ended and said so"),
         pytest.param(found(exited=True), False, True, Fate.ENDED, id="the spawner wrote its end"),
         pytest.param(found(), True, True, Fate.RUNNING, id="runs under its spawner"),
         pytest.param(found(), True, False, Fate.RUNNING, id="runs without its spawner"),
