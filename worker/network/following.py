@@ -1,0 +1,101 @@
+"""Keep the parts of a node's network in step with what the managers tell.
+
+News that come while the parts are at work are followed together. A part that fails is given no further changes: it
+compares all it has with the views, again and again until that succeeds, and the other parts go on meanwhile.
+"""
+
+import asyncio
+from collections.abc import Awaitable, Sequence
+from contextlib import suppress
+
+from pyswarm.proto.errors import SwarmError
+from pyswarm.proto.log import get_logger
+from pyswarm.proto.model.networks import NetworkTrouble
+from pyswarm.worker.network.view_file import ViewFile
+from pyswarm.worker.network.views import Follower, News, Views, after, as_news
+
+log = get_logger(__name__)
+
+RETRY_SECONDS = 2.0
+
+NEWS_WAITING_MAX = 1_000
+"""More of them are made one."""
+
+
+class Following:
+    """`views` are those that the followers were last given, in their order."""
+
+    def __init__(self, file: ViewFile, followers: Sequence[Follower]) -> None:
+        self.views = Views()
+        self._file = file
+        self._followers = followers
+        self._failed: dict[Follower, NetworkTrouble] = {}
+        self._waiting: list[News] = []
+        self._newest = self.views
+        """The views that the waiting news build on."""
+        self._has_news = asyncio.Event()
+        self._taken = self._followed = 0
+        self._progress = asyncio.Condition()
+
+    async def start(self) -> None:
+        """Have the followers compare what there is with what the node was last told."""
+        self.views = self._newest = self._file.read()
+        for follower in self._followers:
+            await self._attempt(follower, follower.converge(self.views))
+
+    def take(self, news: News) -> None:
+        self._waiting.append(news)
+        if len(self._waiting) > NEWS_WAITING_MAX:
+            self._waiting = [as_news(after(self._newest, self._waiting)[0])]
+        self._taken += 1
+        self._has_news.set()
+
+    async def in_force(self) -> None:
+        """Return once all news that were taken so far have been followed, as far as they can be."""
+        taken = self._taken
+        async with self._progress:
+            await self._progress.wait_for(lambda: self._followed >= taken)
+
+    def troubles(self) -> tuple[NetworkTrouble, ...]:
+        return tuple(self._failed.values())
+
+    async def run(self) -> None:
+        """Follow news until cancelled."""
+        while True:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(RETRY_SECONDS if self._failed else None):
+                    await self._has_news.wait()
+            self._has_news.clear()
+            told, self._waiting, taken = self._waiting, [], self._taken
+            await self._follow(told)
+            async with self._progress:
+                self._followed = taken
+                self._progress.notify_all()
+
+    async def _follow(self, told: Sequence[News]) -> None:
+        views, changes = after(self._newest, told)
+        is_news = changes or views != self._newest
+        self._newest = views
+        if is_news:
+            self._file.add(told, views)
+        for follower in self._followers:
+            if follower in self._failed:
+                await self._attempt(follower, follower.converge(views))
+            elif changes:
+                await self._attempt(follower, follower.follow(views, changes))
+        self.views = views
+
+    async def _attempt(self, follower: Follower, work: Awaitable[None]) -> None:
+        try:
+            await work
+        except SwarmError as error:
+            self._note(follower, NetworkTrouble(error.message, error.remedy))
+        except OSError as error:
+            self._note(follower, NetworkTrouble(f"the node's network cannot be set up: {error}"))
+        else:
+            self._failed.pop(follower, None)
+
+    def _note(self, follower: Follower, trouble: NetworkTrouble) -> None:
+        if self._failed.get(follower) != trouble:
+            log.error("a part of the network is not in step", part=type(follower).__name__, reason=trouble.what)
+        self._failed[follower] = trouble

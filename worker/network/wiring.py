@@ -1,0 +1,52 @@
+"""Decide which links a container gets (pure).
+
+One for each of its networks, from eth0 on, and then that to the node's gateway, so that publishing a port never changes
+which is which. A container whose networks are all internal has the last one only to answer on published ports.
+"""
+
+from collections.abc import Collection, Sequence
+from itertools import count
+
+from msgspec import Struct
+
+from pyswarm.proto.model.network_views import NetworkSettings
+from pyswarm.proto.model.networks import NONE
+
+
+class Place(Struct, frozen=True):
+    """A container's address on a network."""
+
+    network_id: str
+    network_name: str
+    address: str
+
+
+class Wish(Struct, frozen=True):
+    """What a container asks of the node's network: `places` on stored networks, or else a `built_in` one."""
+
+    id: str
+    places: tuple[Place, ...] = ()
+    built_in: str = ""
+    publishes: bool = False
+    dns_servers: tuple[str, ...] = ()
+
+
+def link_name(number: int) -> str:
+    return f"eth{number}"
+
+
+def gateway_link(wish: Wish, networks: Sequence[NetworkSettings]) -> str:
+    """Return the name of the link to the node's gateway, "" for none. `networks` are those of its places."""
+    if wish.built_in == NONE or (is_shut_in(networks) and not wish.publishes):
+        return ""
+    return link_name(len(networks))
+
+
+def is_shut_in(networks: Sequence[NetworkSettings]) -> bool:
+    """Whether a container on these networks may call nobody outside of them."""
+    return bool(networks) and all(network.is_internal for network in networks)
+
+
+def free_link(taken: Collection[str]) -> str:
+    """Return the name for one more link of a container."""
+    return next(name for name in map(link_name, count()) if name not in taken)
