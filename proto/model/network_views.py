@@ -16,13 +16,17 @@ class OwnPlace(Struct, frozen=True, omit_defaults=True, gc=False):
 
 
 class Peer(Struct, frozen=True, omit_defaults=True, gc=False):
-    """A node that packets are exchanged with, known by its number. The node that is told may be among them."""
+    """A node that packets are exchanged with, known by its number. The node that is told may be among them.
+
+    `is_down` is said in the mesh alone, where a node that is lost stays a peer.
+    """
 
     number: int = 0
     hostname: str = ""
     address: str = ""
     mtu: int = 0
     public_key: str = ""
+    is_down: bool = False
 
 
 class NetworkSettings(Struct, frozen=True, omit_defaults=True, gc=False):
