@@ -81,9 +81,10 @@ class Changes(Struct, frozen=True):
     shares: tuple[Turn[Share], ...] = ()
     peers: tuple[Turn[Peer], ...] = ()
     place: Turn[OwnPlace] | None = None
+    mesh_peers: tuple[Turn[Peer], ...] = ()
 
     def __bool__(self) -> bool:
-        return bool(self.networks or self.shares or self.peers or self.place)
+        return bool(self.networks or self.shares or self.peers or self.place or self.mesh_peers)
 
 
 class Follower(Protocol):
@@ -241,7 +242,7 @@ class _Draft:
         mesh = MeshView(self._shares.now, self._mesh_peers.now)
         views = Views(self._place, networks, mesh, peers.now, named_by)
         place = Turn(self._before.place, self._place) if self._place != self._before.place else None
-        return views, Changes(tuple(changed), self._shares.turns(), peers.turns(), place)
+        return views, Changes(tuple(changed), self._shares.turns(), peers.turns(), place, self._mesh_peers.turns())
 
     def _all_peers(self, tables: Iterable[_Table[int, Peer]]) -> tuple[_Table[int, Peer], Map[int, int]]:
         peers, named_by = _Table(self._before.peers, _NUMBER), self._before.named_by
