@@ -41,16 +41,7 @@ class ContainersClient:
 
     async def find(self, name: str) -> str:
         """Return the id of the container with this id or name, or the only one whose id begins so."""
-        there = await self.containers()
-        if (named := next((container.id for container in there if container.name == name), None)) is not None:
-            return named
-        ids = [container.id for container in there]
-        found = [name] if name in ids else [one for one in ids if name and one.startswith(name)]
-        if len(found) == 1:
-            return found[0]
-        if found:
-            raise InvalidArgument(f"{len(found)} ids begin with {name}", remedy="Write more of it.")
-        raise NotFound(f"no such container: {name}", remedy="`pyswarm container ls -a` lists those on this node.")
+        return id_meant_by(name, {container.id: container.name for container in await self.containers()})
 
     async def inspect(self, name: str) -> dict[str, Any]:
         """Return what the runtime tells of a container, under Docker's names."""
@@ -126,6 +117,14 @@ class ContainersClient:
         """Be attached to a running container; the first input names it."""
         return aiter(self._stub.AttachContainer(inputs))
 
+    async def has_started(self, container_id: str) -> bool:
+        """Whether there is such a container, and it runs or has ended."""
+        try:
+            message = await self._stub.GetContainer(pb.ContainerId(id=container_id), timeout=CALL_TIMEOUT_SECONDS)
+        except NotFound:
+            return False
+        return message.state not in (pb.CREATING, pb.CREATED)
+
     async def has_terminal(self, container_id: str) -> bool:
         message = await self._stub.GetContainer(pb.ContainerId(id=container_id), timeout=CALL_TIMEOUT_SECONDS)
         return message.config.tty
@@ -165,6 +164,18 @@ async def connect_containers(settings: Settings) -> AsyncIterator[ContainersClie
     """Yield a client of this node's containers. Raises Unavailable when its runtime is not up."""
     async with runtime_channel(settings) as channel:
         yield ContainersClient(channel)
+
+
+def id_meant_by(name: str, names: Mapping[str, str]) -> str:
+    """Return which of the containers, whose `names` are given by id, is meant. Raises NotFound, InvalidArgument."""
+    if (named := next((id for id, called in names.items() if called == name), None)) is not None:
+        return named
+    found = [name] if name in names else [id for id in names if name and id.startswith(name)]
+    if len(found) == 1:
+        return found[0]
+    if found:
+        raise InvalidArgument(f"{len(found)} ids begin with {name}", remedy="Write more of it.")
+    raise NotFound(f"no such container: {name}", remedy="`pyswarm container ls -a` lists those on this node.")
 
 
 def _container(message: pb.Container) -> StoredContainer:

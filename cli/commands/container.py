@@ -9,6 +9,7 @@ import click
 from pyswarm.cli.client.containers import ContainersClient, connect_containers
 from pyswarm.cli.client.run import run
 from pyswarm.cli.commands.container_attach import attach
+from pyswarm.cli.commands.container_awaited import find_when_started
 from pyswarm.cli.commands.container_copy import copy
 from pyswarm.cli.commands.container_events import events
 from pyswarm.cli.commands.container_exec import execute
@@ -147,7 +148,8 @@ def logs(
 
     async def print_all() -> None:
         async with connect_containers(settings) as client:
-            async for record in client.logs(name, follow=follow, tail=lines, since=begins, until=ends):
+            found = await find_when_started(settings, client, name) if follow else name
+            async for record in client.logs(found, follow=follow, tail=lines, since=begins, until=ends):
                 alone = LogPiece(timestamp=record.timestamp, stream=record.stream, data=record.data)
                 pieces = record.pieces or [alone]  # a runtime of an older version sends a line at a time
                 write_pieces((piece.stream, log_lines(piece, record.details, "", style)) for piece in pieces)
@@ -235,7 +237,7 @@ def remove(settings: Settings, force: bool, names: Sequence[str]) -> None:
 @pass_settings
 def wait(settings: Settings, names: Sequence[str]) -> None:
     async def wait_for(client: ContainersClient, name: str) -> None:
-        click.echo(str(await client.wait(name)))
+        click.echo(str(await client.wait(await find_when_started(settings, client, name))))
 
     echo_each_failure(run(_each(settings, names, wait_for)))
 

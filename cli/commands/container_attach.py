@@ -9,6 +9,7 @@ import click
 from pyswarm.cli.client.containers import connect_containers
 from pyswarm.cli.client.run import run
 from pyswarm.cli.client.terminal import DEFAULT_KEYS, DetachKeys, parse_keys, raw_terminal, terminal_size
+from pyswarm.cli.commands.container_awaited import find_when_started
 from pyswarm.cli.commands.conversation import converse
 from pyswarm.cli.noun import Command
 from pyswarm.cli.settings import Settings, pass_settings
@@ -63,5 +64,5 @@ def attach(settings: Settings, detach_keys: str, no_stdin: bool, sig_proxy: bool
 async def _look_up(settings: Settings, name: str) -> tuple[str, bool]:
     """Return a container's id and whether it has a terminal."""
     async with connect_containers(settings) as client:
-        container_id = await client.find(name)
+        container_id = await find_when_started(settings, client, name)
         return container_id, await client.has_terminal(container_id)

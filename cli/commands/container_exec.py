@@ -16,6 +16,7 @@ from pyswarm.cli.client.terminal import (
     raw_terminal,
     terminal_size,
 )
+from pyswarm.cli.commands.container_awaited import find_when_started
 from pyswarm.cli.commands.conversation import converse
 from pyswarm.cli.commands.shared import text_of
 from pyswarm.cli.flags.unsupported import refused_option
@@ -76,13 +77,19 @@ def execute(
         detach=detach,
         size=pb.TerminalSize(rows=rows, columns=columns),
     )
+    # Before the terminal is raw: whoever has to wait reads why, and can end it with Ctrl-C.
+    config.container = run(_look_up(settings, name))
     with raw_terminal() if tty and config.stdin else nullcontext():
-        return run(_execute(settings, name, config, DetachKeys(keys) if tty else None))
+        return run(_execute(settings, config, DetachKeys(keys) if tty else None))
 
 
-async def _execute(settings: Settings, name: str, config: pb.ExecConfig, keys: DetachKeys | None) -> int:
+async def _look_up(settings: Settings, name: str) -> str:
     async with connect_containers(settings) as client:
-        config.container = await client.find(name)
+        return await find_when_started(settings, client, name)
+
+
+async def _execute(settings: Settings, config: pb.ExecConfig, keys: DetachKeys | None) -> int:
+    async with connect_containers(settings) as client:
         return await converse(
             client.execute,
             pb.ExecInput(start=config),

@@ -1,0 +1,63 @@
+"""The tasks that a node's agent has accepted, as the command line reads them from the agent's journal.
+
+It reads what tells whether a container is still to come, and passes over the rest of each line. The journal is written
+by `worker/agent/journal.py`, which describes it.
+"""
+
+from contextlib import suppress
+from pathlib import Path
+
+from msgspec import Struct, json
+from msgspec.structs import replace
+
+from pyswarm.proto.model.objects import Task, TaskStatus
+from pyswarm.proto.model.states import TaskState
+from pyswarm.proto.paths import NodePaths
+
+
+class AcceptedTask(Struct, frozen=True):
+    """`status` is the one that the task has reached on the node."""
+
+    task: Task
+    service_name: str = ""
+    status: TaskStatus = TaskStatus()
+
+    @property
+    def name(self) -> str:
+        """What its container is called."""
+        return f"{self.service_name}.{self.task.slot or self.task.node_id}.{self.task.id}"
+
+    @property
+    def is_coming(self) -> bool:
+        """Whether it is meant to run, and has not got so far."""
+        return self.status.state < TaskState.RUNNING and self.task.desired_state <= TaskState.COMPLETE
+
+
+class _Line(Struct, frozen=True):
+    id: str
+    accepted: AcceptedTask | None = None
+    status: TaskStatus | None = None
+
+
+def journal_file(paths: NodePaths) -> Path:
+    return paths.worker / "tasks" / "tasks.log"
+
+
+def read_accepted_tasks(paths: NodePaths) -> dict[str, AcceptedTask]:
+    """Return the tasks by id; none on a node without an agent. Raises OSError."""
+    try:
+        texts = journal_file(paths).read_bytes().splitlines()
+    except FileNotFoundError:
+        return {}
+    found: dict[str, AcceptedTask] = {}
+    decoder = json.Decoder(_Line)
+    for text in texts:
+        with suppress(ValueError):  # the agent is writing this line, or a power cut has torn it
+            line = decoder.decode(text)
+            if line.accepted is not None:
+                found[line.id] = line.accepted
+            elif line.status is None:
+                found.pop(line.id, None)
+            elif line.id in found:
+                found[line.id] = replace(found[line.id], status=line.status)
+    return found
