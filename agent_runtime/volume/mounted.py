@@ -6,10 +6,8 @@ so a daemon that was killed is replaced by one that knows the same.
 """
 
 import asyncio
-import threading
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping
-from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from weakref import WeakValueDictionary
@@ -23,6 +21,7 @@ from pyswarm.proto.codec.problems import raise_if_any
 from pyswarm.proto.codec.volume_options import volume_problems
 from pyswarm.proto.errors import FailedPrecondition, SwarmError
 from pyswarm.proto.log import get_logger
+from pyswarm.proto.own_thread import in_own_thread
 from pyswarm.proto.v1 import types_pb2 as types
 
 log = get_logger(__name__)
@@ -128,7 +127,7 @@ class MountedVolumes:
         """Return what went wrong: whoever has asked may have given up waiting."""
         async with self._turns.setdefault(name, asyncio.Lock()):
             try:
-                await _in_own_thread(do, name=f"volume {name}")
+                await in_own_thread(do, name=f"volume {name}")
             except SwarmError as error:
                 return error
             except OSError as error:
@@ -179,25 +178,3 @@ class MountedVolumes:
     def _mounted_at(self, name: str) -> Path | None:
         point = self._volumes.mount_points().get(name)
         return point if point in self._mounting.mounted(self._volumes.root) else None
-
-
-async def _in_own_thread(do: Callable[[], None], *, name: str) -> None:
-    """Wait for what may never end, without keeping a thread that others share, or the end of the daemon, waiting."""
-    loop = asyncio.get_running_loop()
-    ended: asyncio.Future[None] = loop.create_future()
-
-    def tell(error: BaseException | None) -> None:
-        if not ended.done():
-            ended.set_result(None) if error is None else ended.set_exception(error)
-
-    def work() -> None:
-        error: BaseException | None = None
-        try:
-            do()
-        except BaseException as raised:  # noqa: BLE001 - it is raised again by who waits
-            error = raised
-        with suppress(RuntimeError):  # the loop has ended
-            loop.call_soon_threadsafe(tell, error)
-
-    threading.Thread(target=work, name=name, daemon=True).start()
-    await ended

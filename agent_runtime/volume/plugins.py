@@ -14,9 +14,10 @@ from typing import Any, Final
 import msgspec
 
 from pyswarm.agent_runtime.volume.origin import Origin
+from pyswarm.proto.codec.volume_options import PLUGIN_SOCKETS
 from pyswarm.proto.errors import FailedPrecondition
 
-SOCKETS: Final = Path("/run/docker/plugins")
+SOCKETS: Final = Path(PLUGIN_SOCKETS)
 ANSWER_SECONDS: Final = 30.0
 _MOST_BYTES = 1024 * 1024
 """Of an answer: some lines are usual."""

@@ -3,12 +3,14 @@
 A client's subscription names tasks; the broker tells each node that holds some of them (over the node's
 `ListenSubscriptions` stream), the node publishes, the broker hands on. Lives on the leader and keeps nothing: when
 leadership is lost, streams end and clients ask again. A slow client slows the nodes that publish to it, nobody else.
+The node's stream also carries what `needs.py` asks of it: a second one for each node would double the leader's streams.
 """
 
 import asyncio
 from collections.abc import AsyncIterator, Iterable, Sequence
 from typing import Any
 
+from pyswarm.manager.api.needs import PathQuestions
 from pyswarm.manager.api.selection import find_tasks, one_service
 from pyswarm.manager.raft.port import Consensus
 from pyswarm.manager.store.snapshot import Snapshot
@@ -21,7 +23,7 @@ from pyswarm.proto.model.objects import Object, Task
 from pyswarm.proto.model.states import NodeState, TaskState
 from pyswarm.proto.rpc.identity import check_caller, current_caller
 from pyswarm.proto.v1 import logs_pb2 as pb
-from pyswarm.proto.v1 import logs_pb2_grpc
+from pyswarm.proto.v1 import logs_pb2_grpc, needs_pb2
 
 log = get_logger(__name__)
 
@@ -120,6 +122,9 @@ class LogBroker:
         self._entropy = entropy
         self._subscriptions: dict[str, _Subscription] = {}
         self._listeners: dict[str, asyncio.Queue[pb.LogSubscription | None]] = {}
+        self._answering: set[str] = set()
+        """The listeners that know questions about paths: an older node would take one for a subscription."""
+        self.questions = PathQuestions(self._put_question, entropy)
 
     # -- the client's side
 
@@ -210,6 +215,9 @@ class LogBroker:
         listener.put_nowait(order)
         return True
 
+    def _put_question(self, node_id: str, question: needs_pb2.PathQuestion) -> bool:
+        return node_id in self._answering and self._tell(node_id, pb.LogSubscription(question=question))
+
     def end_all(self) -> None:
         """Leadership was lost: end every stream, so that clients and nodes turn to the new leader.
 
@@ -222,13 +230,15 @@ class LogBroker:
 
     # -- the node's side
 
-    async def listen(self, node_id: str) -> AsyncIterator[pb.LogSubscription]:
+    async def listen(self, node_id: str, *, answers_paths: bool = False) -> AsyncIterator[pb.LogSubscription]:
         """Yield what the node shall publish. A second call by the same node ends the first."""
         if (old := self._listeners.get(node_id)) is not None:
             self._drop(node_id, old)
         # One place more than the bound, so that the end marker always fits.
         orders: asyncio.Queue[pb.LogSubscription | None] = asyncio.Queue(SUBSCRIPTIONS_QUEUED_MAX + 1)
         self._listeners[node_id] = orders
+        if answers_paths:
+            self._answering.add(node_id)
         self._ask_again(node_id)
         try:
             while (order := await orders.get()) is not None:
@@ -254,6 +264,7 @@ class LogBroker:
     def _drop(self, node_id: str, listener: asyncio.Queue[pb.LogSubscription | None]) -> None:
         listener.put_nowait(None)
         self._listeners.pop(node_id, None)
+        self._answering.discard(node_id)
         for subscription in self._subscriptions.values():
             if node_id in subscription.publishing:
                 subscription.add_note(_note(self._store.view, node_id, "has lost its connection: logs may be missing"))
@@ -334,7 +345,7 @@ class LogBrokerServicer(logs_pb2_grpc.LogBrokerServicer):
     async def ListenSubscriptions(
         self, request: pb.ListenSubscriptionsRequest, context: Any
     ) -> AsyncIterator[pb.LogSubscription]:
-        async for order in self._broker.listen(current_caller().node_id):
+        async for order in self._broker.listen(current_caller().node_id, answers_paths=request.answers_paths):
             yield order
 
     async def PublishLogs(
@@ -342,3 +353,7 @@ class LogBrokerServicer(logs_pb2_grpc.LogBrokerServicer):
     ) -> pb.PublishLogsResponse:
         await self._broker.publish(current_caller().node_id, request_iterator)
         return pb.PublishLogsResponse()
+
+    async def AnswerPaths(self, request: needs_pb2.PathAnswer, context: Any) -> needs_pb2.AnswerPathsResponse:
+        self._broker.questions.take(current_caller().node_id, request)
+        return needs_pb2.AnswerPathsResponse()

@@ -7,6 +7,9 @@ from urllib.parse import urlsplit
 from pyswarm.proto.errors import InvalidArgument
 
 SOCKETS = ("unix", "unixgram")
+JOURNAL_SOCKET = "/run/systemd/journal/socket"
+SYSLOG_SOCKETS = ("/dev/log", "/var/run/syslog", "/var/run/log")
+"""Where a machine's own syslog may listen."""
 
 
 @dataclass(frozen=True)

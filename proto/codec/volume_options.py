@@ -15,6 +15,8 @@ from pyswarm.proto.model.spec import Mount
 from pyswarm.proto.model.states import MountType
 
 LOCAL: Final = "local"
+PLUGIN_SOCKETS: Final = "/run/docker/plugins"
+"""Where a driver listens, as DRIVER.sock."""
 _KNOWN = ("type", "device", "o")
 _BINDS = frozenset({"bind", "rbind"})
 _WORD = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]*")

@@ -1,7 +1,11 @@
-"""Publish the output of this node's tasks to the managers that ask for it."""
+"""Publish the output of this node's tasks to the managers that ask for it.
+
+Their questions about paths come over the same stream, and are handed to `path_answers.py`.
+"""
 
 import asyncio
 from collections.abc import AsyncIterator
+from functools import partial
 from itertools import islice
 
 from pyswarm.proto.codec.told_lines import one_by_one
@@ -11,6 +15,7 @@ from pyswarm.proto.rpc.client import ManagerPool
 from pyswarm.proto.v1 import logs_pb2 as pb
 from pyswarm.proto.v1 import logs_pb2_grpc
 from pyswarm.worker.agent.log_reading import Arrivals, read_log
+from pyswarm.worker.agent.path_answers import PathAnswers
 from pyswarm.worker.runtime.port import RuntimePort
 
 log = get_logger(__name__)
@@ -32,6 +37,7 @@ class LogPublisher:
         self._runtime = runtime
         self._has_contact = has_contact
         self._arrivals = Arrivals(runtime)
+        self._paths = PathAnswers()
 
     async def run(self) -> None:
         """Listen until cancelled; when the connection is lost, subscriptions end and managers ask again."""
@@ -63,13 +69,17 @@ class LogPublisher:
         async with asyncio.TaskGroup() as group:
             arrivals = group.create_task(self._arrivals.run(), name="log-arrivals")
             try:
-                async for order in stub.ListenSubscriptions(pb.ListenSubscriptionsRequest()):
+                async for order in stub.ListenSubscriptions(pb.ListenSubscriptionsRequest(answers_paths=True)):
+                    if order.HasField("question"):
+                        group.create_task(self._paths.answer(order.question, stub), name="answer-paths")
+                        continue
                     if order.close:
                         for task in serving.pop(order.id, ()):
                             task.cancel()
                         continue
                     task = group.create_task(self._serve(stub, order), name=f"logs-{order.id}")
                     serving.setdefault(order.id, set()).add(task)
+                    task.add_done_callback(partial(_forget, serving, order.id))
             finally:
                 arrivals.cancel()
                 for tasks in serving.values():
@@ -107,3 +117,11 @@ class LogPublisher:
                 yield pb.PublishLogsMessage(subscription_id=order.id, done=True)
             finally:
                 reader.cancel()
+
+
+def _forget(serving: dict[str, set[asyncio.Task[None]]], subscription_id: str, ended: asyncio.Task[None]) -> None:
+    """Managers close only the subscriptions that a node still publishes for."""
+    tasks = serving.get(subscription_id, set())
+    tasks.discard(ended)
+    if not tasks:
+        serving.pop(subscription_id, None)

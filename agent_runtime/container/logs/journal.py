@@ -8,8 +8,8 @@ import socket
 from collections.abc import Mapping, Sequence
 
 from pyswarm.agent_runtime.container.logs.format import Line
+from pyswarm.proto.codec.log_address import JOURNAL_SOCKET
 
-SOCKET = "/run/systemd/journal/socket"
 _ALL_SEALS = fcntl.F_SEAL_SEAL | fcntl.F_SEAL_SHRINK | fcntl.F_SEAL_GROW | fcntl.F_SEAL_WRITE
 _PRIORITY = {"stdout": "6", "stderr": "3"}
 
@@ -79,7 +79,7 @@ async def _writable(connection: socket.socket) -> None:
 class JournalSink:
     """The journal as `log_relay` sends to it. `fields` come with every line."""
 
-    def __init__(self, fields: Mapping[str, str], path: str = SOCKET) -> None:
+    def __init__(self, fields: Mapping[str, str], path: str = JOURNAL_SOCKET) -> None:
         self._fields = fields
         self._path = path
         self._socket: socket.socket | None = None

@@ -9,10 +9,9 @@ from datetime import UTC, datetime
 
 from pyswarm.agent_runtime.container.logs.connection import connect
 from pyswarm.agent_runtime.container.logs.format import Line
-from pyswarm.proto.codec.log_address import LogAddress
+from pyswarm.proto.codec.log_address import SYSLOG_SOCKETS, LogAddress
 from pyswarm.proto.codec.log_settings import LogSettings
 
-OWN_SOCKETS = ("/dev/log", "/var/run/syslog", "/var/run/log")
 PIECE_BYTES = 16 * 1024
 """Of a line that no datagram can hold (over UDP 64 KiB); as long as those of Docker."""
 _SEVERITY = {"stdout": 6, "stderr": 3}  # informational, error
@@ -49,7 +48,7 @@ class SyslogSink:
         if address is not None:
             self._socket = await connect(address, "syslog")
         else:
-            own = next((path for path in OWN_SOCKETS if os.path.exists(path)), OWN_SOCKETS[0])
+            own = next((path for path in SYSLOG_SOCKETS if os.path.exists(path)), SYSLOG_SOCKETS[0])
             self._socket = await connect(LogAddress("unix", path=own), "syslog")
 
     async def send(self, lines: Sequence[Line]) -> None:

@@ -1,0 +1,95 @@
+"""Ask nodes whether they have the paths that services need: few at first, and no more once one has them all.
+
+Lives on the leader and keeps nothing. What to ask, and what the answers come to, is `manager/explain/needs.py`'s; the
+way to the nodes is the log broker's. A node that is older, not connected or slow stays unknown.
+"""
+
+import asyncio
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from typing import Any
+
+from pyswarm.manager.explain.needs import NODES_ASKED_MAX, Answers, Inquiry, inquiries, paths_by_node, warnings_of
+from pyswarm.manager.store.store import Store
+from pyswarm.proto.codec.messages import from_message
+from pyswarm.proto.codec.validate import validate_service_spec
+from pyswarm.proto.entropy import Entropy
+from pyswarm.proto.model.spec import ServiceSpec
+from pyswarm.proto.v1 import needs_pb2 as pb
+from pyswarm.proto.v1 import needs_pb2_grpc
+
+ROUNDS = (3, 20, NODES_ASKED_MAX)
+"""How many of a service's nodes have been asked after each round."""
+ROUND_SECONDS = 1.0
+"""How long a round waits for nodes that are silent; what they say later still counts."""
+
+
+class _Question:
+    """Which nodes still owe an answer to one client, and what the others have said."""
+
+    def __init__(self) -> None:
+        self.awaited: set[str] = set()
+        self.answers: dict[str, frozenset[str]] = {}
+        self.has_news = asyncio.Event()
+
+
+class PathQuestions:
+    """`put` sends a node a question, and returns whether an answer can be expected."""
+
+    def __init__(self, put: Callable[[str, pb.PathQuestion], bool], entropy: Entropy) -> None:
+        self._put = put
+        self._entropy = entropy
+        self._open: dict[str, _Question] = {}
+
+    async def ask(self, wanted: Sequence[Inquiry]) -> Answers:
+        """Return what the nodes that were asked have said in time."""
+        question_id, unasked = self._entropy.new_id(), paths_by_node(wanted)
+        question = self._open[question_id] = _Question()
+        try:
+            for most in ROUNDS:
+                wanted = [inquiry for inquiry in wanted if not inquiry.is_met(question.answers)]
+                fresh = {node.id for inquiry in wanted for node in inquiry.nodes[:most]} & unasked.keys()
+                for node_id in sorted(fresh):
+                    if self._put(node_id, pb.PathQuestion(id=question_id, paths=sorted(unasked.pop(node_id)))):
+                        question.awaited.add(node_id)
+                if fresh:
+                    await _until_known(question, wanted)
+        finally:
+            del self._open[question_id]
+        return question.answers
+
+    def take(self, node_id: str, answer: pb.PathAnswer) -> None:
+        """Take a node's answer. One that comes too late, or that nobody has asked this node for, is dropped."""
+        question = self._open.get(answer.question_id)
+        if question is not None and node_id in question.awaited:
+            question.awaited.remove(node_id)
+            question.answers[node_id] = frozenset(answer.missing)
+            question.has_news.set()
+
+
+async def _until_known(question: _Question, wanted: Sequence[Inquiry]) -> None:
+    """Wait until every node that was asked has answered, or each service has a node, but no longer than a round."""
+    unmet = list(wanted)
+    with suppress(TimeoutError):
+        async with asyncio.timeout(ROUND_SECONDS):
+            while question.awaited and unmet:
+                if unmet[-1].is_met(question.answers):
+                    unmet.pop()
+                    continue
+                question.has_news.clear()
+                await question.has_news.wait()
+
+
+class NeedsServicer(needs_pb2_grpc.NeedsServicer):
+    def __init__(self, store: Store, questions: PathQuestions) -> None:
+        self._store = store
+        self._questions = questions
+
+    async def ListUnmetNeeds(self, request: pb.ListUnmetNeedsRequest, context: Any) -> pb.ListUnmetNeedsResponse:
+        specs = [from_message(message, ServiceSpec) for message in request.services]
+        for spec in specs:
+            validate_service_spec(spec)
+        # It may look at thousands of nodes for each service: nothing to keep the event loop waiting for.
+        wanted = await asyncio.to_thread(inquiries, specs, self._store.view.nodes())
+        answers = await self._questions.ask(wanted)
+        return pb.ListUnmetNeedsResponse(warnings=[text for each in wanted for text in warnings_of(each, answers)])

@@ -1,0 +1,150 @@
+"""Which paths a service needs on its node, which nodes to ask for them, and what their answers come to (pure).
+
+Only what makes every task fail at its start counts: the source of a bind mount, the directory or disk behind a volume,
+the socket of a volume plugin or of a log driver. A path with a placeholder differs from task to task and is left out.
+`manager/api/needs.py` does the asking.
+"""
+
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from itertools import islice
+
+from msgspec import Struct
+
+from pyswarm.manager.explain.verdicts import node_name
+from pyswarm.manager.scheduler.facts import Facts
+from pyswarm.manager.scheduler.filters import CONSTRAINTS, PLATFORM
+from pyswarm.manager.scheduler.node_info import NodeInfo
+from pyswarm.manager.tasks.placement import is_lost
+from pyswarm.proto.codec.log_address import JOURNAL_SOCKET, SYSLOG_SOCKETS
+from pyswarm.proto.codec.log_settings import JOURNALD, SYSLOG, log_settings
+from pyswarm.proto.codec.placeholders import has_placeholder
+from pyswarm.proto.codec.volume_options import LOCAL, PLUGIN_SOCKETS, binds
+from pyswarm.proto.model.objects import Node, Revision
+from pyswarm.proto.model.spec import LogDriver, Mount, ServiceSpec, TaskSpec
+from pyswarm.proto.model.states import Availability, MountType
+
+NODES_ASKED_MAX = 100
+"""For one service. Where a hundred nodes lack a path, people want to know, whatever the other thousands have."""
+
+Answers = Mapping[str, Collection[str]]
+"""The paths that nodes lack, by their ids."""
+
+
+class Need(Struct, frozen=True):
+    """One of `paths` has to be there."""
+
+    paths: tuple[str, ...]
+    purpose: str
+    remedy: str
+
+    def is_lacking(self, missing: Collection[str]) -> bool:
+        return all(path in missing for path in self.paths)
+
+
+class Inquiry(Struct, frozen=True):
+    """What is to be found out for one service; `is_of_all`: `nodes` are all that it may run on."""
+
+    service: str
+    needs: tuple[Need, ...]
+    nodes: tuple[Node, ...]
+    is_of_all: bool
+
+    def is_met(self, answers: Answers) -> bool:
+        """Whether one node has all that the service needs."""
+        return any(not any(need.is_lacking(missing) for need in self.needs) for missing in self.answered(answers))
+
+    def answered(self, answers: Answers) -> list[Collection[str]]:
+        return [answers[node.id] for node in self.nodes if node.id in answers]
+
+
+def inquiries(specs: Iterable[ServiceSpec], nodes: Iterable[Node]) -> list[Inquiry]:
+    """Return one for each of the valid `specs` that needs a path and has a node to run on."""
+    active = {node.id: node for node in nodes if not is_lost(node) and node.spec.availability is Availability.ACTIVE}
+    facts = Facts(active.values())
+    allowed: dict[object, tuple[Node, ...]] = {}
+    found = []
+    for spec in specs:
+        needs, placement = needs_of(spec), spec.task_template.placement
+        if not needs or (spec.mode.replicated is not None and not spec.mode.replicated.replicas):
+            continue
+        key = placement.constraints, placement.platforms
+        if key not in allowed:
+            allowed[key] = tuple(islice(_allowed(spec.task_template, active, facts), NODES_ASKED_MAX + 1))
+        if places := allowed[key]:
+            found.append(Inquiry(spec.name, needs, places[:NODES_ASKED_MAX], len(places) <= NODES_ASKED_MAX))
+    return found
+
+
+def paths_by_node(wanted: Iterable[Inquiry]) -> dict[str, set[str]]:
+    """Return all that each node may be asked for, so that it is asked once."""
+    found: dict[str, set[str]] = {}
+    for inquiry in wanted:
+        paths = [path for need in inquiry.needs for path in need.paths]
+        for node in inquiry.nodes:
+            found.setdefault(node.id, set()).update(paths)
+    return found
+
+
+def warnings_of(inquiry: Inquiry, answers: Answers) -> list[str]:
+    """Return why the service's tasks would fail; nothing when a node has all that they need, or none has answered."""
+    answered = inquiry.answered(answers)
+    if not answered or inquiry.is_met(answers):
+        return []
+    is_sure = inquiry.is_of_all and len(answered) == len(inquiry.nodes)
+    begin = f"service {inquiry.service} {'will' if is_sure else 'may'} fail to start"
+    where = _where([node for node in inquiry.nodes if node.id in answers], is_sure=is_sure)
+    nowhere = [need for need in inquiry.needs if all(need.is_lacking(missing) for missing in answered)]
+    if nowhere:
+        return [f"{begin}: {need.paths[0]}, {need.purpose}, is missing on {where}. {need.remedy}" for need in nowhere]
+    apart = [need.paths[0] for need in inquiry.needs if any(need.is_lacking(missing) for missing in answered)]
+    return [f"{begin}: one of {', '.join(apart)} is missing on {where}. Have them all on one node."]
+
+
+def needs_of(spec: ServiceSpec) -> tuple[Need, ...]:
+    template = spec.task_template
+    found = (*map(_of_mount, template.container_spec.mounts), _of_log(template.log_driver))
+    return tuple(need for need in found if need is not None and not any(map(has_placeholder, need.paths)))
+
+
+def _of_mount(mount: Mount) -> Need | None:
+    make = "Make it there, or correct the path."
+    if mount.type is MountType.BIND:
+        return Need((mount.source,), f"which is to be mounted on {mount.target}", make)
+    if mount.type is not MountType.VOLUME or mount.volume is None:
+        return None
+    driver, options = mount.volume.driver, mount.volume.options
+    if driver not in ("", LOCAL):
+        socket = f"{PLUGIN_SOCKETS}/{driver}.sock"
+        return Need((socket,), f"the socket of the volume plugin {driver}", "Install the plugin there and start it.")
+    device = options.get("device", "")
+    if binds(options) or device.startswith("/dev/"):
+        return Need((device,), f"the device of the volume on {mount.target}", make)
+    return None
+
+
+def _of_log(wanted: LogDriver) -> Need | None:
+    settings = log_settings(wanted)
+    paths: tuple[str, ...]
+    if settings.address is not None:
+        paths = (settings.address.path,) if settings.address.path and not settings.may_be_absent else ()
+    else:
+        paths = {JOURNALD: (JOURNAL_SOCKET,), SYSLOG: SYSLOG_SOCKETS}.get(settings.driver, ())
+    remedy = "Start the daemon that listens there, or choose another log driver."
+    return Need(paths, f"the socket of the log driver {settings.driver}", remedy) if paths else None
+
+
+def _allowed(template: TaskSpec, active: Mapping[str, Node], facts: Facts) -> Iterator[Node]:
+    """Yield the nodes that the scheduler may choose; whether they have room just now does not count."""
+    meant, revision = facts.meant(template.placement.constraints), Revision("", task_template=template)
+    for node in active.values() if meant is None else map(active.__getitem__, meant):
+        info = NodeInfo(node, node.description.resources)
+        if all(admits(info, revision) for _, admits in (CONSTRAINTS, PLATFORM)):
+            yield node
+
+
+def _where(nodes: Sequence[Node], *, is_sure: bool) -> str:
+    if len(nodes) == 1:
+        which = f"{node_name(nodes[0])}, the only node that"
+        return f"{which} it may run on" if is_sure else f"{which} has answered; the others are unknown"
+    which = f"each of the {len(nodes)} nodes that"
+    return f"{which} it may run on" if is_sure else f"{which} have answered; the others are unknown"
