@@ -1,10 +1,12 @@
 """Which file system a volume's options ask for, and what helps when it cannot be mounted. Pure but for `address_of`.
 
-As in Docker the kernel mounts it, not a program: what mount.nfs and mount.cifs would add is the server's address.
+As in Docker the kernel mounts it, not a program: what mount.nfs and mount.cifs would add is the server's address,
+the version of NFS, and a guest's name.
 """
 
 import errno
-from collections.abc import Callable, Mapping
+import re
+from collections.abc import Callable, Iterable, Mapping
 from typing import Final, NamedTuple
 
 from pyswarm.agent_runtime.bundle import mount_options
@@ -15,6 +17,13 @@ _NFS: Final = frozenset({"nfs", "nfs4"})
 _CIFS: Final = frozenset({"cifs", "smb3"})
 _FOR_FSTAB: Final = frozenset({"auto", "noauto", "nofail", "_netdev", "user", "nouser", "users", "owner", "group"})
 """What mount(8) keeps for itself."""
+
+_VERSIONS: Final = {"nfs": "vers=3", "nfs4": "vers=4"}
+"""What mount(2) takes where the options name no version. fsconfig(2) takes none then, and mounts nothing."""
+_NAMES_VERSION: Final = frozenset({"vers", "nfsvers", "v2", "v3", "v4", "v4.0", "v4.1", "v4.2"})
+_NAMES_USER: Final = frozenset({"user", "username"})
+_PASSWORD: Final = re.compile(r"(?:^|(?<=,))pass(?:word)?=(?:,,|[^,])*")
+"""A comma in the password of an SMB share is written twice."""
 
 _CLIENTS: Final = {**dict.fromkeys(_NFS, "nfs-common"), **dict.fromkeys(_CIFS, "cifs-utils")}
 """Debian's packages."""
@@ -37,16 +46,31 @@ class FileSystem(NamedTuple):
 def file_system_of(options: Mapping[str, str], address_of: Callable[[str], str]) -> FileSystem:
     """Return what to mount for the options of a volume. `address_of` looks up the name of a server."""
     kind, source = options["type"], options["device"]
-    parsed = mount_options.parse([option for option in options.get("o", "").split(",") if option])
+    parsed = mount_options.parse(_split(options.get("o", ""), is_cifs=kind in _CIFS))
     attributes = parsed.attributes.set
     if binds(options):
         return FileSystem("", source, attributes=attributes, recursive="rbind" in parsed.own)
     data = [option for option in parsed.data if option not in _FOR_FSTAB and not option.startswith(("x-", "comment="))]
     if kind in _NFS | _CIFS:
-        data = _with_address(data, _server_of(source, is_nfs=kind in _NFS), address_of)
+        data = _with_address([*_implied(kind, data), *data], _server_of(source, is_nfs=kind in _NFS), address_of)
     if attributes & n.MOUNT_ATTR_RDONLY:
         data.append("ro")  # of the file system, not of this mount alone: a disk that cannot be written to needs it
     return FileSystem(kind, source, tuple(data), attributes)
+
+
+def _split(text: str, *, is_cifs: bool) -> list[str]:
+    if not is_cifs:
+        return [option for option in text.split(",") if option]
+    passwords = [found.replace(",,", ",") for found in _PASSWORD.findall(text)]
+    return [*(option for option in _PASSWORD.sub("", text).split(",") if option), *passwords]
+
+
+def _implied(kind: str, data: Iterable[str]) -> list[str]:
+    """Return what the options mean without saying it, and the kernel has to be told."""
+    keys = {option.partition("=")[0] for option in data}
+    if kind in _NFS:
+        return [] if keys & _NAMES_VERSION else [_VERSIONS[kind]]
+    return ["username="] if "guest" in keys and not keys & _NAMES_USER else []
 
 
 def _with_address(data: list[str], server: str, address_of: Callable[[str], str]) -> list[str]:
@@ -78,12 +102,18 @@ def remedy_for(wanted: FileSystem, number: int) -> str:
         return f"{first} the kernel's module there: `modprobe {module}`."
     if kind not in _NFS | _CIFS:
         return "Correct the volume's options; mount(8) lists those of each file system."
-    if number in (errno.EACCES, errno.EPERM):
+    if kind in _CIFS and _NAMES_USER.isdisjoint(option.partition("=")[0] for option in wanted.options):
+        return "Write o=username=USER,password=PASSWORD, or o=guest: no file of credentials is read."
+    if number in (errno.EACCES, errno.EPERM) and kind in _CIFS:
         return "Allow this node on the server, and correct the user and password, if there are any."
+    if number in (errno.EACCES, errno.EPERM):
+        return "Allow this node on the server, and correct the volume's device: it must be a path that is exported."
     if number == errno.ENOENT:
         return "Correct the volume's device: the server has no such path."
     if number in (errno.EINVAL, errno.EPROTONOSUPPORT, errno.EOPNOTSUPP):
         package = _CLIENTS[kind]
         version = "nfsvers=4" if kind in _NFS else "vers=3.0"
         return f"Correct the volume's options: o={version} chooses a version. Some need {package} on this node."
+    if _VERSIONS["nfs"] in wanted.options:
+        return "See that the server runs and can be reached from this node. One without NFS 3 needs o=nfsvers=4."
     return "See that the server runs and can be reached from this node."

@@ -30,7 +30,7 @@ class _Descriptor:
 
 def fill_mounted(directory: Path, rootfs: int, place: str, *, mark: str) -> None:
     """Fill an empty file system; `mark` tells our halves from other nodes'. Raises FailedPrecondition, OSError."""
-    if any(directory.iterdir()):
+    if any(directory.iterdir()) or os.statvfs(directory).f_flag & os.ST_RDONLY:
         return
     try:
         source = openat2(rootfs, place.lstrip("/") or ".", _OPEN, resolve=_IN_ROOT)
@@ -63,7 +63,12 @@ def _copy(directory: Path, rootfs: int, place: str, mark: str) -> None:
     except OSError as error:
         with suppress(FileNotFoundError):
             remove_tree(str(aside))
+        if error.errno == errno.EROFS:
+            return  # the server lets nobody write, the container neither
+        # A task's status says what went wrong, and has no other place for what helps.
         raise FailedPrecondition(
-            f"the volume cannot begin with what the image has at {place}: {os.strerror(error.errno or 0)}",
-            remedy="Have it begin empty (volume-nocopy, in stack files nocopy), or let root of this node write there.",
+            f"the volume cannot begin with what the image has at {place}: {os.strerror(error.errno or 0)}. Have it "
+            "begin empty (volume-nocopy, in stack files nocopy), or let root of this node write there: NFS with "
+            "no_root_squash, links on SMB with o=mfsymlinks.",
+            remedy="",
         ) from error
