@@ -2,13 +2,18 @@
 
 import socket
 import struct
-from ipaddress import IPv4Network
+from collections.abc import Iterable
+from ipaddress import IPv4Network, collapse_addresses
 from pathlib import Path
 from typing import NamedTuple
 
 _FILE = Path("/proc/thread-self/net/route")
 _PREFIX_LENGTH_MIN = 8
 """Of a network that is meant by itself. Shorter ones lead to everything else there is, as those of a VPN do."""
+
+_OUR_LINKS = ("pyswarm", "psw")
+ROUTED_MAX = 64
+"""How many networks a node tells the managers of."""
 
 
 class Route(NamedTuple):
@@ -19,6 +24,12 @@ class Route(NamedTuple):
 def routes() -> list[Route]:
     """Return the routes of the calling thread's network namespace."""
     return parse(_FILE.read_text())
+
+
+def foreign_networks(found: Iterable[Route]) -> list[IPv4Network]:
+    """Return what other links than ours lead to, joined where they touch; of too many, the widest (pure)."""
+    joined = collapse_addresses(route.network for route in found if not route.link.startswith(_OUR_LINKS))
+    return sorted(sorted(joined, key=lambda network: network.prefixlen)[:ROUTED_MAX])
 
 
 def parse(table: str) -> list[Route]:

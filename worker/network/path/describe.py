@@ -1,0 +1,156 @@
+"""Find what a node tells the managers of its way to other nodes: address, MTU, routes, and what its kernel can.
+
+What the kernel can is tried, once in a process, in a network namespace that lasts as long as the trial: a module that
+is missing, or a rule that is too new, shows there and not when the first task starts.
+"""
+
+import socket
+from collections.abc import Callable
+from contextlib import closing
+from functools import cache
+from ipaddress import ip_address
+from pathlib import Path
+from typing import NamedTuple
+
+from pyswarm.proto.errors import SwarmError
+from pyswarm.proto.log import get_logger
+from pyswarm.proto.model.networks import DEFAULT_DATA_PATH_PORT, DataPath
+from pyswarm.proto.paths import NodePaths
+from pyswarm.worker.network import namespaces, rtnetlink
+from pyswarm.worker.network.data_path import OVERLAY_VNI, tunnel_hardware_address
+from pyswarm.worker.network.mesh import support as mesh_support
+from pyswarm.worker.network.nft import PacketFilter
+from pyswarm.worker.network.path import keys
+from pyswarm.worker.network.routes import foreign_networks, routes
+from pyswarm.worker.network.rtnetlink import LOOPBACK_INDEX, Door, Vxlan
+
+log = get_logger(__name__)
+
+_USUAL_MTU = 1500
+
+_RULES = """\
+table ip trial {
+  chain prerouting { type nat hook prerouting priority dstnat; dnat to numgen random mod 1 map { 0 : 240.0.0.1 }; }
+  chain forward { type filter hook forward priority filter; ct state new reject; }
+}
+table inet trial {
+  chain prerouting { type filter hook prerouting priority raw; fib daddr type local notrack; }
+}
+"""
+"""A use of each part of nftables that is a module of its own."""
+
+
+class _Kernel(NamedTuple):
+    """Each says why the kernel cannot have that, or is empty."""
+
+    overlay: str
+    mesh: str
+    wireguard: str
+
+
+def data_path_of(paths: NodePaths, *, address: str, towards: str) -> DataPath:
+    """Describe the calling thread's machine. Raises nothing for one that lacks something.
+
+    Without an `address`, it is the one that packets for `towards` would come from, and empty while there is no route.
+    Both may be names, and have a port.
+    """
+    found = _resolved(address) if address else _source_towards(_resolved(towards))
+    kernel = _tried(paths.run / "trial")
+    return DataPath(
+        address=found,
+        mtu=_mtu_at(found),
+        routed=tuple(map(str, foreign_networks(routes()))),
+        public_key="" if kernel.overlay or kernel.wireguard else _public_key(paths),
+        has_overlay=not kernel.overlay,
+        has_mesh=not (kernel.overlay or kernel.mesh),
+        lacks=kernel.overlay,
+    )
+
+
+def _resolved(text: str) -> str:
+    """Return the address of `host`, `host:port` or `[host]:port`; "" if it has none."""
+    host = text.rpartition(":")[0] if text.count(":") == 1 or "]:" in text else text
+    if not host:
+        return ""
+    try:
+        found = socket.getaddrinfo(host.strip("[]"), None, type=socket.SOCK_DGRAM)
+    except (OSError, UnicodeError) as error:
+        log.warning("the node's address for containers' packets cannot be found", name=host, reason=str(error))
+        return ""
+    return str(ip_address(found[0][4][0]))
+
+
+def _source_towards(address: str) -> str:
+    if not address:
+        return ""
+    try:
+        with socket.socket(socket.AF_INET6 if ":" in address else socket.AF_INET, socket.SOCK_DGRAM) as asking:
+            asking.connect((address, DEFAULT_DATA_PATH_PORT))  # chooses a route, and sends nothing
+            return str(asking.getsockname()[0])
+    except OSError as error:
+        log.warning("the node has no address for containers' packets yet", towards=address, reason=str(error))
+        return ""
+
+
+def _mtu_at(address: str) -> int:
+    """An address on the loopback, as routed networks have them, says nothing of the links that packets leave by."""
+    with Door() as door:
+        indexes = {each.link for each in door.addresses() if each.address == address} - {LOOPBACK_INDEX}
+        return min((link.mtu for link in door.links() if link.ifindex in indexes), default=_USUAL_MTU)
+
+
+def _public_key(paths: NodePaths) -> str:
+    try:
+        return keys.public_key(keys.private_key(paths))
+    except OSError as error:
+        log.warning("the node cannot encrypt: its key cannot be kept", reason=str(error))
+        return ""
+
+
+@cache
+def _tried(scratch: Path) -> _Kernel:
+    def inside() -> tuple[str, str]:
+        namespaces.remove(scratch)  # from here on this thread alone keeps the namespace
+        return _overlay_lacks(), _refusal("the kernel has no WireGuard", lambda: _make("wireguard"))
+
+    try:
+        namespaces.remove(scratch)
+        overlay, wireguard = namespaces.furnish(scratch, inside)
+    except OSError as error:
+        overlay = wireguard = f"no network namespace can be made ({error.strerror})"
+    kernel = _Kernel(overlay, overlay or mesh_support.lacks(), wireguard)
+    for what, why in zip(("overlay networks", "routing mesh", "encrypted networks"), kernel, strict=True):
+        if why:
+            log.info(f"this node can have no {what}", reason=why)
+    return kernel
+
+
+def _overlay_lacks() -> str:
+    return _refusal("the kernel has no VXLAN", _make_tunnel) or _refusal(
+        "the kernel's nftables lack NAT, numgen, fib or reject", _load_rules
+    )
+
+
+def _refusal(words: str, attempt: Callable[[], None]) -> str:
+    try:
+        attempt()
+    except (OSError, SwarmError) as error:
+        log.debug("a trial of the kernel has failed", reason=str(error))
+        return words
+    return ""
+
+
+def _make_tunnel() -> None:
+    with Door() as door:
+        vxlan = Vxlan(OVERLAY_VNI, DEFAULT_DATA_PATH_PORT, "240.0.0.1")
+        door.ask([rtnetlink.new_vxlan("tunnel", tunnel_hardware_address(1), vxlan)])
+
+
+def _make(kind: str) -> None:
+    with Door() as door:
+        door.ask([rtnetlink.new_link(kind, kind)])
+
+
+def _load_rules() -> None:
+    with closing(PacketFilter()) as packet_filter:
+        packet_filter.run(_RULES)

@@ -1,0 +1,143 @@
+"""Keep the rules of `guard_rules.py` in force for the node's peers, for overlay networks and the mesh alike.
+
+It is the first follower of the views, so a port is guarded before a tunnel listens on it. When the last peer has gone
+the port hears nobody, and the table goes with the next look: by then the tunnels have gone.
+"""
+
+import asyncio
+from collections import Counter
+from collections.abc import Callable, Iterable
+from concurrent.futures import ThreadPoolExecutor
+from functools import cached_property
+
+from pyswarm.proto.errors import Internal
+from pyswarm.proto.log import get_logger
+from pyswarm.proto.model.network_views import Peer
+from pyswarm.proto.model.networks import DataPath
+from pyswarm.worker.network.nft import PacketFilter
+from pyswarm.worker.network.path import guard_rules
+from pyswarm.worker.network.path.guard_rules import REMOVAL, TABLE, Address, Ports
+from pyswarm.worker.network.views import Changes, Views
+
+log = get_logger(__name__)
+
+LOOK_SECONDS = 2.0
+"""How often to see whether anybody has changed the machine's rules."""
+
+
+class Guard:
+    """Made in the machine's network namespace."""
+
+    def __init__(self, data_path: DataPath) -> None:
+        self._data_path = data_path
+        self._thread = ThreadPoolExecutor(max_workers=1, thread_name_prefix="guard")
+        self._ports: Ports | None = None
+        """What the table is to guard; None while there is to be none."""
+        self._peers: Counter[Address] = Counter()
+        """Two peers have one address for a moment when a machine joins anew, or takes another's address."""
+        self._looked_at = 0
+        """Which generation of the machine's rules is known to hold the table."""
+
+    async def converge(self, views: Views) -> None:
+        await self._run(lambda: self._converge(views))
+
+    async def follow(self, views: Views, changes: Changes) -> None:
+        if changes.peers or changes.place or any(each.settings.old != each.settings.new for each in changes.networks):
+            await self._run(lambda: self._follow(views, changes))
+
+    async def keep(self) -> None:
+        """Have the rules be there until cancelled: who loads a firewall's own ones anew may remove all others."""
+        while True:
+            await asyncio.sleep(LOOK_SECONDS)
+            try:
+                await self.look()
+            except (Internal, OSError) as error:
+                log.warning("the rules for the data path port cannot be looked at or restored now", reason=str(error))
+
+    async def look(self) -> None:
+        """Restore what others have changed, and remove a table that has no peers any more."""
+        if self._ports is not None:
+            await self._run(self._look)
+
+    async def remove_everything(self) -> None:
+        await self.converge(Views())
+
+    async def close(self) -> None:
+        """Let go of the kernel's door; the rules stay."""
+        await self._run(self._close_door)
+        self._thread.shutdown()
+
+    # -- in the guard's thread
+
+    @cached_property
+    def _filter(self) -> PacketFilter:
+        return PacketFilter()
+
+    def _converge(self, views: Views) -> None:
+        self._peers = _addresses(views.peers.values())
+        self._ports = self._ports_of(views) if self._peers else None
+        self._compare()
+
+    def _follow(self, views: Views, changes: Changes) -> None:
+        if self._ports is None:
+            if views.peers:
+                self._converge(views)
+            return
+        came, went = _addresses(turn.new for turn in changes.peers), _addresses(turn.old for turn in changes.peers)
+        added = [address for address in came if address not in self._peers]
+        self._peers.update(came)
+        self._peers.subtract(went)
+        removed = [address for address in went if self._peers[address] <= 0]
+        for address in removed:
+            del self._peers[address]
+        scripts = [*guard_rules.elements("add", added), *guard_rules.elements("delete", removed)]
+        if changes.place or any(each.settings.old != each.settings.new for each in changes.networks):
+            before, self._ports = self._ports, self._ports_of(views)
+            scripts += [guard_rules.table(self._ports)] if self._ports != before else []
+        try:
+            for script in scripts:
+                self._filter.run(script)
+        except Internal:
+            self._compare()  # somebody has removed the table since the last look
+
+    def _ports_of(self, views: Views) -> Ports:
+        is_encrypted = any(view.settings.is_encrypted for view in views.networks.values())
+        return Ports(views.place.port, is_encrypted, guard_rules.address_of(self._data_path.address))
+
+    def _look(self) -> None:
+        if not self._peers:
+            self._ports = None
+            self._compare()
+        elif (generation := self._filter.generation()) != self._looked_at:
+            if self._compare():
+                log.warning("somebody has changed the rules for the data path port: they are set up again")
+            self._looked_at = generation
+
+    def _compare(self) -> bool:
+        """Do what differs between the kernel's table and the wanted one; return whether anything did."""
+        is_there = f"table {TABLE}" in self._filter.run("list tables inet").splitlines()
+        if self._ports is None:
+            scripts = [REMOVAL] if is_there else []
+        else:
+            listing = self._filter.run(f"list table {TABLE}") if is_there else ""
+            present = guard_rules.addresses_in(listing)
+            scripts = [
+                *([] if guard_rules.has_rules(listing, self._ports) else [guard_rules.table(self._ports)]),
+                *guard_rules.elements("add", (each for each in self._peers if each not in present)),
+                *guard_rules.elements("delete", (each for each in present if each not in self._peers)),
+            ]
+        for script in scripts:
+            self._filter.run(script)
+        return bool(scripts)
+
+    def _close_door(self) -> None:
+        if "_filter" in vars(self):
+            self._filter.close()
+
+    async def _run(self, do: Callable[[], None]) -> None:
+        await asyncio.get_running_loop().run_in_executor(self._thread, do)
+
+
+def _addresses(peers: Iterable[Peer | None]) -> Counter[Address]:
+    found = (guard_rules.address_of(peer.address) for peer in peers if peer is not None)
+    return Counter(address for address in found if address is not None)

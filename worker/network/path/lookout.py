@@ -1,0 +1,198 @@
+"""Probe the node's peers through each tunnel, answer their probes, and say what does not pass.
+
+It changes nothing of the data path but this: where only packets whose checksum is left to the card are lost, it has the
+kernel compute them for that tunnel. That costs much throughput, so it is undone if it does not help.
+"""
+
+import asyncio
+import errno
+import socket
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from functools import partial
+
+from pyswarm.proto.clock import SYSTEM_CLOCK, Clock
+from pyswarm.proto.log import get_logger
+from pyswarm.proto.model.network_views import Peer
+from pyswarm.proto.model.networks import DataPath, NetworkTrouble
+from pyswarm.proto.paths import NodePaths
+from pyswarm.worker.network import namespaces
+from pyswarm.worker.network.path import findings
+from pyswarm.worker.network.path.findings import Fault
+from pyswarm.worker.network.path.probes import Probe
+from pyswarm.worker.network.path.rounds import Rounds, Tunnel, Verdict, Way, changes_ways, tunnels_of, ways_of
+from pyswarm.worker.network.path.taps import Tap, tap
+from pyswarm.worker.network.views import Changes, Views
+
+log = get_logger(__name__)
+
+LOOK_SECONDS = 1.0
+
+_LOST = (errno.EAGAIN, errno.ENOBUFS)
+"""Refusals that concern one frame. After any other the tunnel is tapped anew."""
+
+
+class Lookout:
+    """Made in the machine's network namespace."""
+
+    def __init__(self, paths: NodePaths, data_path: DataPath, *, clock: Clock = SYSTEM_CLOCK) -> None:
+        self._paths = paths
+        self._data_path = data_path
+        self._clock = clock
+        self._thread = ThreadPoolExecutor(max_workers=1, thread_name_prefix="lookout")
+        self._views = Views()
+        self._has_news = asyncio.Event()
+        self._tunnels: frozenset[Tunnel] = frozenset()
+        self._taps: dict[Tunnel, Tap] = {}
+        self._tapping = asyncio.Lock()
+        self._tapped_namespace = 0
+        self._rounds = Rounds()
+        self._on_trial: dict[Tunnel, Way] = {}
+        """The way whose next verdict says whether it has helped to switch a tunnel's offload off."""
+        self._in_vain: set[Tunnel] = set()
+        self._troubles: tuple[NetworkTrouble, ...] = ()
+
+    async def converge(self, views: Views) -> None:
+        self._views = views
+        self._has_news.set()
+        await self._let_go()
+
+    async def follow(self, views: Views, changes: Changes) -> None:
+        self._views = views
+        if changes_ways(changes):
+            self._has_news.set()
+        if any(each.settings.new is None for each in changes.networks):
+            await self._let_go()  # the overlay namespace may be meant to go
+
+    async def keep(self) -> None:
+        """Look at the peers until cancelled."""
+        while True:
+            if not self._tunnels:
+                await self._has_news.wait()
+            await self.look()
+            await asyncio.sleep(LOOK_SECONDS)
+
+    async def look(self) -> None:
+        """Take in what has come, send the probes that are due, and judge."""
+        if self._has_news.is_set():
+            self._has_news.clear()
+            self._tunnels = tunnels_of(self._views)
+            self._rounds.want(ways_of(self._views, self._data_path), self._clock.monotonic())
+        async with self._tapping:
+            await self._tap_tunnels()
+            for tunnel in list(self._taps):
+                self._hear(tunnel)
+                await self._mend_checksums(tunnel)
+        for way, kinds in self._rounds.attempts(self._clock.monotonic()):
+            for kind in kinds:
+                probe = Probe(kind, self._views.place.number, way.number)
+                self._send(way.tunnel, probe, self._rounds.target_of(way).full_bytes)
+        self._tell()
+
+    def troubles(self) -> tuple[NetworkTrouble, ...]:
+        return self._troubles
+
+    async def remove_everything(self) -> None:
+        await self.converge(Views())
+
+    async def close(self) -> None:
+        await self._let_go()
+        self._thread.shutdown()
+
+    # -- taps
+
+    async def _tap_tunnels(self) -> None:
+        namespace = self._paths.overlay_namespace
+        tapped, self._tapped_namespace = self._tapped_namespace, 0
+        with suppress(FileNotFoundError):
+            self._tapped_namespace = namespace.stat().st_ino
+        for tunnel in list(self._taps):
+            if tunnel not in self._tunnels or (tunnel is not Tunnel.MESH and tapped != self._tapped_namespace):
+                self._untap(tunnel)
+        loop = asyncio.get_running_loop()
+        for tunnel in sorted(self._tunnels - self._taps.keys()):
+            make = partial(tap, tunnel)
+            try:
+                made = await loop.run_in_executor(
+                    self._thread, make if tunnel is Tunnel.MESH else partial(namespaces.within, namespace, make)
+                )
+            except OSError as error:
+                log.debug("a tunnel cannot be looked through now", tunnel=tunnel.name, reason=str(error))
+                continue
+            if made is not None:
+                self._taps[tunnel] = made
+                loop.add_reader(made.fileno(), self._hear, tunnel)
+
+    async def _let_go(self) -> None:
+        async with self._tapping:
+            for tunnel in list(self._taps):
+                self._untap(tunnel)
+
+    def _untap(self, tunnel: Tunnel) -> None:
+        if (closing := self._taps.pop(tunnel, None)) is not None:
+            asyncio.get_running_loop().remove_reader(closing.fileno())
+            closing.close()
+
+    def _send(self, tunnel: Tunnel, probe: Probe, full_bytes: int = 0) -> None:
+        try:
+            if tunnel in self._taps:
+                self._taps[tunnel].send(probe, full_bytes=full_bytes)
+        except OSError as error:
+            if error.errno not in _LOST:
+                self._untap(tunnel)
+
+    def _hear(self, tunnel: Tunnel) -> None:
+        try:
+            heard = list(self._taps[tunnel].received()) if tunnel in self._taps else []
+        except OSError:
+            self._untap(tunnel)
+            return
+        for probe in heard:
+            if probe.receiver != self._views.place.number:
+                continue
+            if probe.is_answer:
+                self._rounds.answered(Way(tunnel, probe.sender), probe.kind, self._clock.monotonic())
+            else:
+                self._rounds.heard(Way(tunnel, probe.sender))
+                self._send(tunnel, probe.answer())
+
+    # -- what follows from the verdicts
+
+    async def _mend_checksums(self, tunnel: Tunnel) -> None:
+        spoilt = [way for way, v in self._rounds.faults.items() if way.tunnel is tunnel and v is Verdict.CHECKSUMS]
+        if (way := self._on_trial.get(tunnel)) is not None:
+            verdict = self._rounds.verdict_of(way) if self._rounds.has(way) else Verdict.UNHEARD
+            if verdict is not None:
+                del self._on_trial[tunnel]
+            if verdict not in (None, Verdict.OPEN, Verdict.ONLY_SMALL):
+                self._in_vain.add(tunnel)
+                await self._offload(tunnel, is_on=True)
+        elif not spoilt:
+            self._in_vain.discard(tunnel)
+        elif tunnel in self._taps and self._taps[tunnel].offloads and tunnel not in self._in_vain:
+            self._on_trial[tunnel] = spoilt[0]
+            await self._offload(tunnel, is_on=False)
+            for way in spoilt:
+                self._rounds.begin_anew(way, self._clock.monotonic())
+
+    async def _offload(self, tunnel: Tunnel, *, is_on: bool) -> None:
+        try:
+            if tunnel in self._taps:
+                switch = partial(self._taps[tunnel].offload, is_on=is_on)
+                await asyncio.get_running_loop().run_in_executor(self._thread, switch)
+        except OSError as error:
+            log.warning("a tunnel's checksum offload cannot be switched", tunnel=tunnel.name, reason=str(error))
+
+    def _tell(self) -> None:
+        views = self._views
+        told = (view.peers.get(views.place.number) for view in (views.mesh, *views.networks.values()))
+        hostname = next((peer.hostname for peer in told if peer is not None), "") or socket.gethostname()
+        own = Peer(views.place.number, hostname, self._data_path.address)
+        faults = (Fault(way.tunnel, v, self._rounds.target_of(way)) for way, v in self._rounds.faults.items())
+        found = findings.troubles_of(faults, own=own, port=views.place.port)
+        if mended := [t.name for tunnel, t in self._taps.items() if not t.offloads and tunnel not in self._on_trial]:
+            found.append(findings.without_offload(own, mended))
+        for trouble in found:
+            if trouble not in self._troubles:
+                log.warning(trouble.what, remedy=trouble.remedy)
+        self._troubles = tuple(found)

@@ -1,0 +1,196 @@
+"""Decide which peers are probed when, and what their silence means (pure).
+
+A round over one way is a few attempts, and ends as soon as each kind of probe has been answered. Patience is counted in
+attempts, so a node that was frozen or behind with its probes accuses nobody. It outlasts the managers' patience with a
+silent node, which has left the views by then, and the time that a peer takes to be told of this node.
+"""
+
+import heapq
+from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import dataclass, field
+from enum import Enum, IntEnum, auto
+from itertools import chain, count
+from typing import NamedTuple
+
+from pyswarm.proto.model.network_views import Peer
+from pyswarm.proto.model.networks import DataPath
+from pyswarm.proto.silence import grace_seconds, period_seconds
+from pyswarm.worker.network.data_path import ENCRYPTED_VNI, MESH_VNI, OVERLAY_VNI, tunnel_overhead_bytes
+from pyswarm.worker.network.path.probes import Kind
+from pyswarm.worker.network.views import Changes, View, Views
+
+ROUND_SECONDS = 30.0
+ATTEMPT_SECONDS = 2.0
+ATTEMPTS_AT_ONCE = 64
+"""Of one second. Half of them are kept for second attempts: with more ways than that allows, rounds are rarer."""
+
+_TOLD_SECONDS = 10.0
+_ANSWERS_FOR_A_VERDICT = 8
+"""So many small probes are answered before another kind, sent along with each, counts as one that does not pass."""
+
+_USUAL_MTU = 1500
+
+
+class Tunnel(IntEnum):
+    OVERLAY = OVERLAY_VNI
+    MESH = MESH_VNI
+    ENCRYPTED = ENCRYPTED_VNI
+
+
+class Way(NamedTuple):
+    tunnel: Tunnel
+    number: int
+
+
+class Target(NamedTuple):
+    """Who is at the end of a way, and the longest packet that containers may send there."""
+
+    peer: Peer
+    full_bytes: int
+
+
+class Verdict(Enum):
+    OPEN = auto()
+    UNHEARD = auto()
+    """Nothing comes from the peer."""
+    DEAF = auto()
+    """The peer's probes come, and no answers."""
+    CHECKSUMS = auto()
+    ONLY_SMALL = auto()
+
+
+def ways_of(views: Views, own: DataPath) -> dict[Way, Target]:
+    """Return the ways that this node is to probe.
+
+    Of the mesh's peers these are the ones that serve a port: entries stay among its peers while they are down.
+    """
+    ways: dict[Way, Target] = {}
+    serving = sorted({number for _, _, number in views.mesh.shares}) if views.place.is_entry else []
+    groups: list[tuple[Tunnel, Iterable[int], int]] = [(Tunnel.MESH, serving, 0)]
+    groups += [(_tunnel_of(view), view.peers, view.settings.mtu) for view in views.networks.values()]
+    for tunnel, peers, mtu in groups:
+        overhead = tunnel_overhead_bytes(own.address, is_encrypted=tunnel is Tunnel.ENCRYPTED)
+        for number in peers:
+            if (peer := views.peers.get(number)) is None:
+                continue  # this node
+            both_take = min(own.mtu or _USUAL_MTU, peer.mtu or _USUAL_MTU) - overhead
+            way, full_bytes = Way(tunnel, number), min(both_take, mtu or both_take)
+            if way not in ways or ways[way].full_bytes < full_bytes:
+                ways[way] = Target(peer, full_bytes)
+    return ways
+
+
+def tunnels_of(views: Views) -> frozenset[Tunnel]:
+    """Return the tunnels through which probes may come."""
+    groups = [(Tunnel.MESH, views.mesh.peers), *((_tunnel_of(view), view.peers) for view in views.networks.values())]
+    return frozenset(tunnel for tunnel, peers in groups if len(peers) > (views.place.number in peers))
+
+
+def changes_ways(changes: Changes) -> bool:
+    """Whether ways or tunnels may be others after these changes. A node that is a peer already may join a network."""
+    turns = chain(changes.shares, *((each.settings, *each.endpoints) for each in changes.networks))
+    return bool(changes.peers or changes.place) or any(None in turn for turn in turns)
+
+
+def _tunnel_of(view: View) -> Tunnel:
+    return Tunnel.ENCRYPTED if view.settings.is_encrypted else Tunnel.OVERLAY
+
+
+@dataclass
+class _Round:
+    target: Target
+    ticket: int = 0
+    """Which entry of the schedule counts."""
+    verdict: Verdict | None = None
+    attempts: int = 0
+    small_answers: int = 0
+    is_heard: bool = False
+    missing: set[Kind] = field(default_factory=lambda: set(Kind))
+
+
+class Rounds:
+    def __init__(self) -> None:
+        self._rounds: dict[Way, _Round] = {}
+        self._schedule: list[tuple[float, int, Way]] = []
+        self._tickets = count(1)
+        self.faults: dict[Way, Verdict] = {}
+        """The last verdict of each way that is not open."""
+
+    def want(self, ways: Mapping[Way, Target], now: float) -> None:
+        """Look after these ways from now on. What was known of one that leads elsewhere now is forgotten."""
+        for way in [way for way, known in self._rounds.items() if ways.get(way) != known.target]:
+            del self._rounds[way]
+            self.faults.pop(way, None)
+        for way, target in ways.items():
+            if way not in self._rounds:
+                self._begin(way, target, None, at=now)
+
+    def target_of(self, way: Way) -> Target:
+        return self._rounds[way].target
+
+    def has(self, way: Way) -> bool:
+        return way in self._rounds
+
+    def verdict_of(self, way: Way) -> Verdict | None:
+        """Return None while the way's first round goes on."""
+        return self._rounds[way].verdict
+
+    def begin_anew(self, way: Way, now: float) -> None:
+        """Forget what is known of a way."""
+        self._begin(way, self._rounds[way].target, None, at=now)
+
+    def attempts(self, now: float) -> Iterator[tuple[Way, list[Kind]]]:
+        """Yield what is to be sent now, and judge the rounds whose patience is over."""
+        left = ATTEMPTS_AT_ONCE
+        while left and self._schedule and self._schedule[0][0] <= now:
+            _, ticket, way = heapq.heappop(self._schedule)
+            known = self._rounds.get(way)
+            if known is None or known.ticket != ticket:
+                continue
+            if known.attempts >= self._patience():
+                self._begin(way, known.target, _verdict_on_silence(known), at=now)
+                continue
+            left -= 1
+            known.attempts += 1
+            heapq.heappush(self._schedule, (now + ATTEMPT_SECONDS, ticket, way))
+            yield way, sorted(known.missing | {Kind.SMALL})
+
+    def heard(self, way: Way) -> None:
+        """The peer's own probe has come."""
+        if way in self._rounds:
+            self._rounds[way].is_heard = True
+
+    def answered(self, way: Way, kind: Kind, now: float) -> None:
+        known = self._rounds.get(way)
+        if known is None or not known.attempts:
+            return
+        known.missing.discard(kind)
+        known.small_answers += kind is Kind.SMALL
+        if known.verdict in (Verdict.UNHEARD, Verdict.DEAF):
+            known.verdict = None
+            del self.faults[way]
+        if not known.missing:
+            pause = max(ROUND_SECONDS, 2 * len(self._rounds) / ATTEMPTS_AT_ONCE)
+            self._begin(way, known.target, Verdict.OPEN, at=now + pause)
+        elif known.small_answers > _ANSWERS_FOR_A_VERDICT:
+            verdict = Verdict.CHECKSUMS if Kind.OFFLOADED in known.missing else Verdict.ONLY_SMALL
+            self._begin(way, known.target, verdict, at=now + ATTEMPT_SECONDS)
+
+    def _begin(self, way: Way, target: Target, verdict: Verdict | None, *, at: float) -> None:
+        ticket = next(self._tickets)
+        self._rounds[way] = _Round(target, ticket, verdict)
+        heapq.heappush(self._schedule, (at, ticket, way))
+        if verdict in (None, Verdict.OPEN):
+            self.faults.pop(way, None)
+        elif verdict is not None:
+            self.faults[way] = verdict
+
+    def _patience(self) -> float:
+        """Return how many attempts a round has."""
+        return (_TOLD_SECONDS + 2 * grace_seconds(period_seconds(1.0, len(self._rounds)))) / ATTEMPT_SECONDS
+
+
+def _verdict_on_silence(over: _Round) -> Verdict | None:
+    if len(over.missing) < len(Kind):
+        return over.verdict  # some were answered, and too few to tell what the others lack
+    return Verdict.DEAF if over.is_heard else Verdict.UNHEARD

@@ -1,0 +1,156 @@
+"""The device that encrypts between nodes: one WireGuard peer for each node, which may use its stand-in and no more.
+
+The device is made from the machine's namespace, where its UDP socket stays, and lives in the overlay namespace. What
+goes into it is the overlay's business. Methods block for a moment: call them from one thread, in the machine's
+namespace.
+"""
+
+import errno
+import os
+import socket
+from collections.abc import Collection, Iterable
+from contextlib import closing
+from pathlib import Path
+
+from pyswarm.proto.errors import FailedPrecondition
+from pyswarm.proto.model.network_views import OwnPlace, Peer
+from pyswarm.proto.paths import NodePaths
+from pyswarm.worker.network import namespaces, netlink, rtnetlink
+from pyswarm.worker.network.data_path import stand_in
+from pyswarm.worker.network.path import keys
+from pyswarm.worker.network.path import wireguard_messages as messages
+from pyswarm.worker.network.path.wireguard_messages import Device, Partner
+from pyswarm.worker.network.rtnetlink import GONE, Door, Link, Route
+from pyswarm.worker.network.views import Turn
+
+DEVICE = "pswwg"
+
+_STAND_INS_PREFIX_LENGTH = 8
+_GENERIC_NETLINK = 16
+_ANSWER_BYTES = 64 * 1024
+
+
+class WireGuard:
+    """It holds no socket between calls: one in the overlay namespace would keep that from going."""
+
+    def __init__(self, paths: NodePaths) -> None:
+        self._paths = paths
+        self._set_up: tuple[Path, OwnPlace] | None = None
+
+    def converge(self, *, namespace: Path, place: OwnPlace, peers: Collection[Peer], mtu: int) -> None:
+        """Have the device be up in `namespace` with these peers; `mtu` is of what goes into it.
+
+        Raises FailedPrecondition when the kernel has no WireGuard or another program has the port.
+        """
+        private_key = keys.private_key(self._paths)
+        with namespaces.within(namespace, Door) as door:
+            link = door.link(DEVICE) or _make(door, namespace)
+            with closing(namespaces.within(namespace, _Control)) as control:
+                present = control.read()
+                try:
+                    if (present.public_key, present.port) != (keys.public_key(private_key), place.port + 1):
+                        control.ask(messages.set_device(DEVICE, private_key=private_key, port=place.port + 1))
+                    control.change(present.partners, _partners(peers, place))
+                    if not link.is_up or link.mtu != mtu:
+                        door.ask([rtnetlink.set_link(DEVICE, up=True, mtu=mtu)])
+                except OSError as error:
+                    if error.errno != errno.EADDRINUSE:
+                        raise
+                    raise _port_in_use(place.port + 1) from error
+            _give_address(door, link, stand_in(place.number))
+        self._set_up = namespace, place
+
+    def follow(self, turns: Iterable[Turn[Peer]]) -> None:
+        """Take in peers that came, went, or have another address or key, after a `converge`."""
+        assert self._set_up is not None, "converge comes first"
+        namespace, place = self._set_up
+        listed = list(turns)
+        had, wanted = _partners((turn.old for turn in listed), place), _partners((turn.new for turn in listed), place)
+        if had != wanted:
+            with closing(namespaces.within(namespace, _Control)) as control:
+                control.change(had, wanted)
+
+    def remove(self, namespace: Path) -> None:
+        """Remove the device, and so its UDP socket, if it is there."""
+        self._set_up = None
+        if namespaces.is_pinned(namespace):
+            with namespaces.within(namespace, Door) as door:
+                door.ask([rtnetlink.del_link(DEVICE)], accept=GONE)
+
+    def close(self) -> None:
+        """Follow no more; the device stays."""
+        self._set_up = None
+
+
+class _Control:
+    """A socket of generic netlink to the device, in the namespace of the thread that made it."""
+
+    def __init__(self) -> None:
+        self._socket = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW | socket.SOCK_CLOEXEC, _GENERIC_NETLINK)
+        self._family = 0
+
+    def read(self) -> Device:
+        return messages.decode_device(self.ask(messages.get_device(DEVICE), netlink.DUMP))
+
+    def change(self, had: dict[bytes, Partner], wanted: dict[bytes, Partner]) -> None:
+        put = [partner for key, partner in wanted.items() if had.get(key) != partner]
+        for body in messages.set_partners(DEVICE, put=put, gone=sorted(had.keys() - wanted.keys())):
+            self.ask(body)
+
+    def ask(self, body: bytes, flags: int = netlink.ACK) -> list[bytes]:
+        """Return the answers. Raises OSError."""
+        if not self._family:
+            (answer,) = self._exchange(messages.CONTROLLER, netlink.ACK, messages.get_family())
+            self._family = messages.decode_family(answer)
+        return self._exchange(self._family, flags, body)
+
+    def close(self) -> None:
+        self._socket.close()
+
+    def _exchange(self, family: int, flags: int, body: bytes) -> list[bytes]:
+        self._socket.send(netlink.message(family, netlink.REQUEST | flags, 1, body))
+        answers: list[bytes] = []
+        while True:
+            for kind, _, answer in netlink.messages(self._socket.recv(_ANSWER_BYTES)):
+                if kind not in (netlink.ERROR, netlink.DONE):
+                    answers.append(answer)
+                elif code := netlink.refusal(answer):
+                    raise OSError(code, f"request to WireGuard: {os.strerror(code)}")
+                else:
+                    return answers
+
+
+def _partners(peers: Iterable[Peer | None], place: OwnPlace) -> dict[bytes, Partner]:
+    found = (messages.partner_of(peer, place.port + 1) for peer in peers if peer and peer.number != place.number)
+    return {partner.key: partner for partner in found if partner is not None}
+
+
+def _make(door: Door, namespace: Path) -> Link:
+    with Door() as machine, namespace.open("rb") as opened:
+        try:
+            machine.ask([rtnetlink.new_link(DEVICE, "wireguard", namespace=opened.fileno())])
+        except OSError as error:
+            if error.errno != errno.EOPNOTSUPP:
+                raise
+            raise FailedPrecondition(
+                "this node's kernel has no WireGuard, without which it carries no packet of an encrypted network",
+                remedy="Load it with `modprobe wireguard`, or start the machine with a kernel that has it.",
+            ) from error
+    return door.existing_link(DEVICE)
+
+
+def _give_address(door: Door, link: Link, address: str) -> None:
+    """Have the device have this address of IPv4 alone, and the route to all stand-ins."""
+    present = [each for each in door.addresses() if each.link == link.ifindex and ":" not in each.address]
+    requests = [rtnetlink.del_address(*each) for each in present if each.address != address]
+    if len(requests) == len(present):
+        requests.append(rtnetlink.new_address(link.ifindex, address, 32))
+    # The kernel takes a route that is there already as no change.
+    door.ask([*requests, rtnetlink.put_route(Route(stand_in(0), _STAND_INS_PREFIX_LENGTH, link.ifindex))])
+
+
+def _port_in_use(port: int) -> FailedPrecondition:
+    return FailedPrecondition(
+        f"another program of this node has udp {port}, the port of encrypted networks",
+        remedy=f"Stop it (`ss -ulpn sport = {port}` names it), or give the cluster another data path port.",
+    )
