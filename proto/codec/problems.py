@@ -1,9 +1,11 @@
 """Collect everything that is wrong with a spec and tell it at once (pure)."""
 
 import math
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from itertools import islice
 from typing import Final, NamedTuple
+
+import msgspec
 
 from pyswarm.proto.errors import InvalidArgument
 
@@ -44,3 +46,20 @@ def negative(name: str, value: float) -> Iterator[Problem]:
     """Yield a problem when `value` is negative, infinite or not a number."""
     if not math.isfinite(value) or value < 0:
         yield Problem(f"{name} is {value:g}", f"{name[0].upper()}{name[1:]} must be a number of at least 0.")
+
+
+def label_problems(labels: Mapping[str, str]) -> Iterator[Problem]:
+    """Yield a problem for each label whose name cannot be written as NAME=VALUE."""
+    for key in labels:
+        if not key or any(c.isspace() or c == "=" for c in key):
+            yield Problem(f"{key!r} is no label", "A label's name is not empty and has neither spaces nor =.")
+
+
+def size_problems(spec: msgspec.Struct, most: int) -> Iterator[Problem]:
+    """Yield a problem when `spec` takes more than `most` bytes as it is stored."""
+    size = len(msgspec.msgpack.encode(spec))
+    if size > most:
+        yield Problem(
+            f"it is {size:,} bytes long, and may have {most:,}",
+            "Put long texts into configs, or into the image, and leave labels short.",
+        )

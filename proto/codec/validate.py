@@ -2,15 +2,12 @@
 
 The rules are Swarm's (SwarmKit manager/controlapi/service.go); every problem of a spec is told at once.
 Whether names and ports are free is the API's question, since it depends on the store; what a container
-may look like is in validate_container.py.
+may look like is in validate_container.py, a network in validate_network.py.
 """
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from enum import IntEnum
 from typing import Final
-
-import msgspec
-from msgspec import Struct
 
 from pyswarm.proto.codec.affinity import parse_affinity
 from pyswarm.proto.codec.canary import canary_problems
@@ -19,8 +16,10 @@ from pyswarm.proto.codec.cron import check_schedule
 from pyswarm.proto.codec.generic_resources import parse_reservation
 from pyswarm.proto.codec.log_settings import log_driver_problems
 from pyswarm.proto.codec.object_name import NAME_CHARACTERS_MAX, NAME_REMEDY, is_object_name
-from pyswarm.proto.codec.problems import Problem, caught, negative, raise_if_any
+from pyswarm.proto.codec.problems import Problem, caught, label_problems, negative, raise_if_any, size_problems
 from pyswarm.proto.codec.validate_container import container_problems
+from pyswarm.proto.codec.validate_network import data_path_problems
+from pyswarm.proto.codec.validate_references import reference_problems
 from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.model.resources import MEMORY_LIMIT_MIN_BYTES, PIDS_MAX, ResourceRequirements, Resources
 from pyswarm.proto.model.spec import (
@@ -74,7 +73,7 @@ def service_problems(spec: ServiceSpec) -> Iterator[Problem]:
     """Yield what is wrong with `spec`, so that a stack file's reader can add its line numbers."""
     template = spec.task_template
     yield from _name_problems("service name", spec.name)
-    yield from _label_problems(spec.labels)
+    yield from label_problems(spec.labels)
     yield from container_problems(template.container_spec)
     yield from _requirement_problems(template.resources)
     yield from _restart_problems(template.restart_policy)
@@ -94,16 +93,9 @@ def service_problems(spec: ServiceSpec) -> Iterator[Problem]:
     if spec.rollback_config.failure_action is FailureAction.ROLLBACK:
         yield Problem("a rollback that fails cannot roll back again", "Let a failed rollback pause or continue.")
     yield from _endpoint_problems(spec.endpoint_spec)
-    yield from _size_problems(spec, MAX_SERVICE_BYTES)
-
-
-def _size_problems(spec: Struct, most: int) -> Iterator[Problem]:
-    size = len(msgspec.msgpack.encode(spec))
-    if size > most:
-        yield Problem(
-            f"it is {size:,} bytes long, and may have {most:,}",
-            "Put long texts into configs, or into the image, and leave labels short.",
-        )
+    if template.networks:
+        yield from reference_problems(spec)
+    yield from size_problems(spec, MAX_SERVICE_BYTES)
 
 
 def _name_problems(what: str, name: str) -> Iterator[Problem]:
@@ -113,12 +105,6 @@ def _name_problems(what: str, name: str) -> Iterator[Problem]:
         yield Problem(f"the {what} has {len(name)} characters", f"Use at most {NAME_CHARACTERS_MAX}.")
     elif not is_object_name(name):
         yield Problem(f"the {what} {name!r} is not valid as a DNS name component", NAME_REMEDY)
-
-
-def _label_problems(labels: Mapping[str, str]) -> Iterator[Problem]:
-    for key in labels:
-        if not key or any(c.isspace() or c == "=" for c in key):
-            yield Problem(f"{key!r} is no label", "A label's name is not empty and has neither spaces nor =.")
 
 
 def _requirement_problems(requirements: ResourceRequirements) -> Iterator[Problem]:
@@ -228,7 +214,7 @@ def _update_problems(what: str, config: UpdateConfig) -> Iterator[Problem]:
 
 
 def _endpoint_problems(endpoint: EndpointSpec) -> Iterator[Problem]:
-    if endpoint.mode not in ("vip", "dnsrr"):
+    if endpoint.mode not in ("", "vip", "dnsrr"):
         yield Problem(f"endpoint mode {endpoint.mode!r} is unknown", "Endpoint modes are vip and dnsrr.")
     taken: set[tuple[str, int]] = set()
     for port in endpoint.ports:
@@ -261,11 +247,11 @@ def _endpoint_problems(endpoint: EndpointSpec) -> Iterator[Problem]:
 def _node_problems(spec: NodeSpec) -> Iterator[Problem]:
     if spec.name:
         yield from _name_problems("node name", spec.name)
-    yield from _label_problems(spec.labels)
+    yield from label_problems(spec.labels)
     yield from _unset("role", spec.role)
     yield from _unset("availability", spec.availability)
     yield from negative("drain timeout", spec.drain_timeout_seconds)
-    yield from _size_problems(spec, MAX_NODE_BYTES)
+    yield from size_problems(spec, MAX_NODE_BYTES)
 
 
 def _cluster_problems(spec: ClusterSpec) -> Iterator[Problem]:
@@ -278,6 +264,7 @@ def _cluster_problems(spec: ClusterSpec) -> Iterator[Problem]:
             f"Give at least {MIN_HEARTBEAT_SECONDS:g} seconds.",
         )
     yield from negative("heartbeat period", spec.heartbeat_period_seconds)
+    yield from data_path_problems(spec)
 
 
 def _unset(what: str, value: IntEnum) -> Iterator[Problem]:

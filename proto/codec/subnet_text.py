@@ -1,0 +1,67 @@
+"""Read subnets and addresses as people write them, and refuse those that containers cannot live in (pure)."""
+
+from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_address, ip_network
+from typing import Final
+
+from pyswarm.proto.errors import InvalidArgument
+
+AnySubnet = IPv4Network | IPv6Network
+
+HOST_BITS_MIN: Final = 3
+"""Of eight addresses five are left for containers and services: /29 in IPv4."""
+
+_CHARACTERS_MAX: Final = 64
+
+_UNUSABLE: Final[tuple[tuple[AnySubnet, str], ...]] = (
+    (IPv4Network("0.0.0.0/8"), "the addresses that stand for no host"),
+    (IPv4Network("127.0.0.0/8"), "the loopback addresses"),
+    (IPv4Network("169.254.0.0/16"), "the link-local addresses"),
+    (IPv4Network("224.0.0.0/4"), "the multicast addresses"),
+    (IPv4Network("240.0.0.0/4"), "the reserved addresses (class E), which stand for nodes in tunnels"),
+    (IPv6Network("::/8"), "the loopback and other reserved addresses"),
+    (IPv6Network("fe80::/10"), "the link-local addresses"),
+    (IPv6Network("ff00::/8"), "the multicast addresses"),
+)
+
+
+def parse_subnet(text: str) -> AnySubnet:
+    """Return the subnet that ADDRESS/LENGTH means. Raises InvalidArgument, also when ADDRESS is not its first."""
+    address, _, length = text.partition("/")
+    remedy = "Write it as an address and a length: 10.20.0.0/24, or fd00:20::/64."
+    if len(text) > _CHARACTERS_MAX or "%" in text or not length.isdigit():
+        raise InvalidArgument(f"{text!r} is no subnet", remedy=remedy)
+    try:
+        subnet = ip_network(text, strict=False)
+    except ValueError as error:
+        raise InvalidArgument(f"{text!r} is no subnet", remedy=remedy) from error
+    if subnet.network_address != ip_address(address):
+        raise InvalidArgument(f"{text} does not begin where its subnet does", remedy=f"Write {subnet}.")
+    return subnet
+
+
+def parse_usable_subnet(text: str) -> AnySubnet:
+    """As `parse_subnet`, of one that containers can have their addresses in."""
+    subnet = parse_subnet(text)
+    for other, what in _UNUSABLE:
+        if other.version == subnet.version and subnet.overlaps(other):
+            raise InvalidArgument(
+                f"{text} overlaps {other}, {what}",
+                remedy="Take private addresses: out of 10.0.0.0/8, 172.16.0.0/12, 192.168.0.0/16 or fd00::/8.",
+            )
+    longest = subnet.max_prefixlen - HOST_BITS_MIN
+    if subnet.prefixlen > longest:
+        raise InvalidArgument(
+            f"{text} is too small for a gateway, a service and its tasks", remedy=f"Give /{longest} or a larger subnet."
+        )
+    return subnet
+
+
+def parse_address(text: str) -> IPv4Address | IPv6Address:
+    """Raises InvalidArgument."""
+    remedy = "Write it without a length: 10.20.0.5."
+    if len(text) > _CHARACTERS_MAX or "%" in text:
+        raise InvalidArgument(f"{text!r} is no address", remedy=remedy)
+    try:
+        return ip_address(text)
+    except ValueError as error:
+        raise InvalidArgument(f"{text!r} is no address", remedy=remedy) from error
