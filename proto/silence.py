@@ -78,6 +78,10 @@ may be under way by then."""
 IN_LINE_SECONDS: Final = 2.0
 """How often a node is told that it stands in line, when many open their sessions."""
 
+RELEASE_SECONDS: Final = 2.0
+"""How long a task that is to stop waits at most for other nodes to say that they send it no new connections. Docker
+always waits so long."""
+
 
 # -- how an agent tries
 

@@ -4,7 +4,7 @@ A task is assigned from ASSIGNED on, until it is deleted from the store. What th
 is no difference: only what managers decide is sent.
 """
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -58,6 +58,9 @@ class Difference(Struct, frozen=True):
         return bool(self.update or self.remove or self.needs or self.remove_needs)
 
 
+NO_DIFFERENCE = Difference((), ())
+
+
 class Assignments(Struct, frozen=True):
     """What one node must hold: tasks by id, and what those need that may still start."""
 
@@ -81,14 +84,22 @@ def _is_assigned(task: Task) -> bool:
     return task.state >= TaskState.ASSIGNED and task.state is not TaskState.ORPHANED
 
 
-def assignments_of(seen: Snapshot, node_id: str, *, told: Assignments = Assignments()) -> Assignments:  # noqa: B008
+def assignments_of(
+    seen: Snapshot,
+    node_id: str,
+    *,
+    told: Assignments = Assignments(),  # noqa: B008 - immutable
+    held: Collection[str] = (),
+) -> Assignments:
     """Return the assignment set of a node: only its own tasks, never another's.
 
-    `told` is an earlier one: most of its tasks have not changed since, and are not looked at again.
+    `told` is an earlier one: most of its tasks have not changed since, and are not looked at again. `held` are the
+    ids of tasks that are to stop and shall not hear of it yet (release.py).
     """
     found = {}
     needs: dict[tuple[str, str], Needed] = {}
-    for task in seen.tasks_of_node(node_id):
+    tasks = seen.tasks_of_node(node_id)
+    for task in [_as_if_wanted(task) if task.id in held else task for task in tasks] if held else tasks:
         known = told.tasks.get(task.id)
         if known is not None and known.task is task and not _has_files(known):
             found[task.id] = known
@@ -105,6 +116,12 @@ def assignments_of(seen: Snapshot, node_id: str, *, told: Assignments = Assignme
     for volume, service in kept_volumes(seen, node_id):
         needs["volume", volume] = Needed("volume", volume, service)
     return Assignments(found, needs)
+
+
+def _as_if_wanted(task: Task) -> Task:
+    if task.state is not TaskState.RUNNING:
+        return task
+    return replace(task, desired_state=TaskState.COMPLETE if task.job_iteration else TaskState.RUNNING, stop_why="")
 
 
 def _has_files(assigned: Assigned) -> bool:

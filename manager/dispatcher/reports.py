@@ -12,6 +12,7 @@ from typing import Final
 from msgspec import Struct
 from msgspec.structs import replace
 
+from pyswarm.manager.dispatcher.data_paths import knows_networks
 from pyswarm.manager.store.changes import Plan, Update
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.tasks.transitions import Actor, may_change
@@ -47,6 +48,8 @@ def fold(seen: Snapshot, reports: Iterable[Report], *, now: float) -> Plan:
         assert task is not None
         # The moment it began to run is the manager's to say, and outlives the run.
         status = replace(_in_short(furthest[task_id].status), running_at=task.status.running_at)
+        if status.is_shut and not (status.state is TaskState.RUNNING and knows_networks(seen)):
+            status = replace(status, is_shut=False)
         if not may_change(task.state, status.state, Actor.AGENT):
             continue
         if status.state == task.state and _same(status, task.status):
@@ -56,6 +59,12 @@ def fold(seen: Snapshot, reports: Iterable[Report], *, now: float) -> Plan:
         running_at = now if status.state is TaskState.RUNNING and not status.running_at else status.running_at
         changes.append(Update(replace(task, status=replace(status, timestamp=timestamp, running_at=running_at))))
     return Plan(tuple(changes), why=f"{len(changes)} status reports")
+
+
+def shut_all(seen: Snapshot, node_id: str) -> list[Report]:
+    """Return the reports of a node that wants no new connections for the tasks that it runs."""
+    running = [task for task in seen.tasks_of_node(node_id) if task.state is TaskState.RUNNING]
+    return [Report(node_id, task.id, replace(task.status, is_shut=True)) for task in running]
 
 
 def _in_short(status: TaskStatus) -> TaskStatus:

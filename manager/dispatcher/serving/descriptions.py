@@ -2,6 +2,9 @@
 
 from typing import Final
 
+from msgspec.structs import replace
+
+from pyswarm.manager.dispatcher.data_paths import checked_path
 from pyswarm.proto.codec.messages import from_message
 from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.model.objects import NodeDescription
@@ -12,11 +15,18 @@ SAID_BYTES_MAX: Final = 64 * 1024
 
 
 def description_in(said: ca_pb2.IssueNodeCertificateRequest | dispatcher_pb2.OpenSessionRequest) -> NodeDescription:
-    """Return the description in a request. Raises InvalidArgument when the request is too large."""
+    """Return the description in a request. Raises InvalidArgument when the request is too large.
+
+    A data path counts only in a session: the node gets its number with it.
+    """
     size = said.ByteSize()
     if size > SAID_BYTES_MAX:
         raise InvalidArgument(
             f"the node describes itself in {size:,} bytes, and managers keep {SAID_BYTES_MAX:,} at most",
             remedy="Give the node fewer, or shorter, labels and generic resources in its config.toml.",
         )
-    return from_message(said.description, NodeDescription)
+    description = from_message(said.description, NodeDescription)
+    if description.data_path is None:
+        return description
+    is_session = isinstance(said, dispatcher_pb2.OpenSessionRequest)
+    return replace(description, data_path=checked_path(description.data_path) if is_session else None)

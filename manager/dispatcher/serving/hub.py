@@ -1,15 +1,19 @@
 """What serves the agents while this manager leads: who is there, whom a commit concerns, what is reported.
 
-One subscription to the store serves every agent: an event wakes only the session of the node it concerns (session.py).
+One subscription to the store serves every agent: an event wakes only the session of the node it concerns (assigner.py).
 """
 
 import asyncio
 from collections.abc import Callable
+from contextlib import suppress
 from typing import TypeVar
 
 from pyswarm.manager.api.turns import in_turns
 from pyswarm.manager.dispatcher.assignments import is_told, replaces_in_place
+from pyswarm.manager.dispatcher.network_table import changes_places
+from pyswarm.manager.dispatcher.reports import shut_all
 from pyswarm.manager.dispatcher.serving.messages import EncodedSpecs
+from pyswarm.manager.dispatcher.serving.network_watch import Cause, NetworkWatch
 from pyswarm.manager.dispatcher.serving.node_watch import NodeWatch
 from pyswarm.manager.dispatcher.serving.report_writer import ReportWriter
 from pyswarm.manager.store.snapshot import Snapshot
@@ -20,8 +24,9 @@ from pyswarm.proto.clock import Clock
 from pyswarm.proto.entropy import Entropy
 from pyswarm.proto.errors import NodeRemoved, PermissionDenied
 from pyswarm.proto.log import get_logger
-from pyswarm.proto.model.objects import Node, Service, Task, VolumeHome
+from pyswarm.proto.model.objects import Cluster, Node, Service, Task, VolumeHome
 from pyswarm.proto.rpc.identity import Caller
+from pyswarm.proto.silence import RELEASE_SECONDS
 from pyswarm.proto.v1 import dispatcher_pb2 as pb
 
 log = get_logger(__name__)
@@ -61,7 +66,8 @@ class DispatcherEdge:
         self.store = store
         self.reports = ReportWriter(store=store, writer=writer, clock=clock)
         self._clock = clock
-        self._by_node: dict[str, set[asyncio.Event]] = {}
+        self.networks = NetworkWatch(clock=clock, wake=self._wake)
+        self._by_node: dict[str, set[Callable[[Cause], None]]] = {}
         self._hearers: dict[str, set[Callable[[], None]]] = {}
         """By node: what tells its sessions that there is news for them."""
         self._is_news_for_all = asyncio.Event()
@@ -83,6 +89,7 @@ class DispatcherEdge:
                 group.create_task(self._route(), name="assignment-router")
                 group.create_task(self._tell_all(), name="news")
         finally:
+            self.networks.close()
             try:
                 async for node_id in in_turns(tuple(self._hearers), at_once=SESSIONS_ENDED_IN_A_TURN):
                     self.nodes.end(node_id)
@@ -94,14 +101,15 @@ class DispatcherEdge:
 
     async def _route(self) -> None:
         while True:
-            seen, commits = self.store.view_and_watch(("task", "node", "service", "home"))
+            seen, commits = self.store.view_and_watch()
             self._managers = _managers(seen)
             for node in seen.nodes():
                 self.nodes.admitted(node)  # no later than the watch expects it, if that knows it already
-            for node_id in self._by_node:
-                self._wake(node_id)
             self._is_news_for_all.set()
             with commits:
+                await self.networks.begin(seen)
+                self._wake_all(Cause.TASKS)
+                self._look_at_format()
                 try:
                     events = 0
                     async for commit in commits:
@@ -109,6 +117,7 @@ class DispatcherEdge:
                         if events >= EVENTS_IN_A_TURN:
                             events = 0
                             await asyncio.sleep(0)
+                        self.networks.follow(commit)
                         for event in commit.events:
                             self._tell(event, commit.snapshot)
                 except Overrun:
@@ -130,15 +139,31 @@ class DispatcherEdge:
         elif isinstance(event.object, Node):
             if event.action == "create":
                 self.nodes.admitted(event.object)
+            elif event.action == "delete":
+                self.networks.release(self.networks.releases.forget(event.object.id))
+            self._wake(event.object.id, Cause.NETWORKS)
             if _as_its_sessions_say(event.old) != _as_its_sessions_say(event.object):
                 self._tell_news(event.object.id)
             if (managers := _managers(seen)) != self._managers:
                 self._managers = managers
                 self._is_news_for_all.set()
+        elif isinstance(event.object, Cluster):
+            self._look_at_format()
+            if changes_places(event):
+                self._wake_all(Cause.NETWORKS)
 
-    def _wake(self, node_id: str) -> None:
-        for woken in self._by_node.get(node_id, ()):
-            woken.set()
+    def _look_at_format(self) -> None:
+        """Have written what had to wait for the last manager's upgrade, if that has come."""
+        self.nodes.data_paths.look_again()
+        self.reports.look_again()
+
+    def _wake(self, node_id: str, cause: Cause = Cause.TASKS) -> None:
+        for hear in self._by_node.get(node_id, ()):
+            hear(cause)
+
+    def _wake_all(self, cause: Cause) -> None:
+        for node_id in self._by_node:
+            self._wake(node_id, cause)
 
     def _tell_news(self, node_id: str) -> None:
         for tell in self._hearers.get(node_id, ()):
@@ -151,9 +176,9 @@ class DispatcherEdge:
             async for node_id in in_turns(tuple(self._hearers), at_once=SESSIONS_TOLD_IN_A_TURN):
                 self._tell_news(node_id)
 
-    def listen(self, node_id: str, woken: asyncio.Event) -> Callable[[], None]:
-        """Have `woken` set whenever a task of the node changes; return what undoes it."""
-        return _add(self._by_node, node_id, woken)
+    def listen(self, node_id: str, hear: Callable[[Cause], None]) -> Callable[[], None]:
+        """Have `hear` called whenever what the node must hold may have changed; return what undoes it."""
+        return _add(self._by_node, node_id, hear)
 
     def listen_to_news(self, node_id: str, tell: Callable[[], None]) -> Callable[[], None]:
         """Have `tell` called whenever the managers or the node's role change; return what undoes it."""
@@ -168,6 +193,17 @@ class DispatcherEdge:
     def reports_apart_seconds(self) -> float:
         """How long after a report was answered the next one from the same node may come."""
         return len(self._by_node) / REPORTS_PER_SECOND_MAX
+
+    async def withdraw(self, node_id: str, session_id: str) -> None:
+        """Shut a node's tasks; return once other nodes send them no new connections, or have had their time for that.
+
+        Raises SessionOver, and whatever the write met.
+        """
+        self.nodes.check(node_id, session_id)
+        await self.reports.write(shut_all(self.store.view, node_id))
+        with suppress(TimeoutError):
+            async with asyncio.timeout(RELEASE_SECONDS):
+                await self.networks.until_in_force(node_id, self.store.view)
 
     def heard(self, caller: Caller, session_id: str) -> None:
         """Count a message on a stream as a heartbeat of its node.

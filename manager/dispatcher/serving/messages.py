@@ -7,12 +7,15 @@ from collections.abc import Callable, Collection, Iterator, Mapping
 from typing import Any, Final
 
 from google.protobuf.message import Message
+from msgspec import Struct
 
 from pyswarm.manager.dispatcher.assignments import Assigned, Difference
+from pyswarm.manager.dispatcher.heard import NOTHING, Untold
 from pyswarm.proto.codec.messages import to_message
+from pyswarm.proto.model.network_views import MeshNews, NetworkNews
 from pyswarm.proto.model.objects import Config, Secret
 from pyswarm.proto.v1 import dispatcher_pb2 as pb
-from pyswarm.proto.v1 import types_pb2
+from pyswarm.proto.v1 import networks_pb2, types_pb2
 
 SPECS_KEPT = 1_024
 """Encoded specs of services kept for the next task of the same: all replicas have one spec."""
@@ -20,6 +23,18 @@ SPECS_KEPT = 1_024
 TASKS_IN_A_PART = 100
 NEEDS_BYTES_IN_A_PART = 256 * 1024
 """So much at most of what tasks need before another message may pass; but a secret or config is never divided."""
+
+NEWS_BYTES_IN_A_PART = 64 * 1024
+"""The same for news of networks, which take longer to encode: some milliseconds."""
+
+
+class Due(Struct, frozen=True):
+    """What the message of this number says. The first is the COMPLETE set."""
+
+    sequence: int
+    changed: Difference
+    networks: Untold = NOTHING
+    wants_receipt: bool = False
 
 
 class EncodedSpecs:
@@ -56,20 +71,23 @@ ENCODERS: Final[Mapping[str, Callable[[str, Any], Message]]] = {"payload": _payl
 """How what tasks need is told, by its kind."""
 
 
-def assignments_messages(
-    changed: Difference, specs: EncodedSpecs, sequence: int, kinds: Collection[str]
-) -> list[pb.SessionResponse]:
-    """Return the parts of what follows number `sequence`: the COMPLETE set after none.
+def assignments_messages(due: Due, specs: EncodedSpecs, kinds: Collection[str]) -> Iterator[pb.SessionResponse]:
+    """Yield the parts of a message; each is encoded when it is asked for.
 
     `kinds` is what the agent says it knows. An older one says nothing.
     """
-    parts = list(_parts(changed, specs, _Told(frozenset(kinds)) if kinds else _ToldOlder()))
-    for part in parts:
+    for part in _parts(due, specs, _Told(frozenset(kinds)) if kinds else _ToldOlder()):
         message = part.assignments
-        message.type = pb.AssignmentsMessage.INCREMENTAL if sequence else pb.AssignmentsMessage.COMPLETE
-        message.applies_to, message.results_in = sequence, sequence + 1
-        message.is_continued = part is not parts[-1]
-    return parts
+        message.type = pb.AssignmentsMessage.INCREMENTAL if due.sequence > 1 else pb.AssignmentsMessage.COMPLETE
+        message.applies_to, message.results_in = due.sequence - 1, due.sequence
+        message.wants_receipt = due.wants_receipt
+        yield part
+
+
+def _news_assignment(news: NetworkNews | MeshNews) -> bytes:
+    if isinstance(news, MeshNews):
+        return pb.Assignment(mesh=to_message(news, networks_pb2.MeshNews)).SerializeToString()
+    return pb.Assignment(network=to_message(news, networks_pb2.NetworkNews)).SerializeToString()
 
 
 class _Told:
@@ -98,20 +116,33 @@ class _ToldOlder:
         (message.remove_task_ids if kind == "task" else message.remove_payload_ids).append(id)
 
 
-def _parts(changed: Difference, specs: EncodedSpecs, agent: _Told | _ToldOlder) -> Iterator[pb.SessionResponse]:
+def _continued(part: pb.SessionResponse) -> pb.SessionResponse:
+    part.assignments.is_continued = True
+    return part
+
+
+def _parts(due: Due, specs: EncodedSpecs, agent: _Told | _ToldOlder) -> Iterator[pb.SessionResponse]:
+    changed, networks = due.changed, due.networks
     part, size, tasks = pb.SessionResponse(), 0, 0
+    if networks.place is not None:
+        agent.add(part.assignments, "place").CopyFrom(to_message(networks.place, networks_pb2.OwnPlace))
+    for piece in networks.pieces:
+        if size >= NEWS_BYTES_IN_A_PART:
+            yield _continued(part)
+            part, size = pb.SessionResponse(), 0
+        size += part.assignments.assigned.add().MergeFromString(piece.encoded(_news_assignment))
     for needed in changed.needs:
         if needed.kind not in agent.kinds:
             continue
         encoded = ENCODERS[needed.kind](needed.id, needed.held)
         if size and size + encoded.ByteSize() > NEEDS_BYTES_IN_A_PART:
-            yield part
+            yield _continued(part)
             part, size = pb.SessionResponse(), 0
         agent.add(part.assignments, needed.kind).CopyFrom(encoded)
         size += encoded.ByteSize()
     for assigned in changed.update:
         if tasks == TASKS_IN_A_PART:
-            yield part
+            yield _continued(part)
             part, tasks = pb.SessionResponse(), 0
         assignment = agent.add(part.assignments, "task")
         assignment.CopyFrom(specs.of(assigned))
@@ -119,7 +150,7 @@ def _parts(changed: Difference, specs: EncodedSpecs, agent: _Told | _ToldOlder) 
         tasks += 1
     for task_id in changed.remove:
         agent.withdraw(part.assignments, "task", task_id)
-    for kind, id in changed.remove_needs:
+    for kind, id in (*changed.remove_needs, *networks.gone):
         if kind in agent.kinds:
             agent.withdraw(part.assignments, kind, id)
     yield part

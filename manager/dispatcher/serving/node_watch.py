@@ -4,13 +4,15 @@ The edge of `liveness.py`, one folder up: it knows the time and writes what that
 """
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
 from functools import partial
 from itertools import islice
 
 from msgspec.structs import replace
 
 from pyswarm.manager.dispatcher.liveness import Liveness
+from pyswarm.manager.dispatcher.serving.data_path_writer import DataPathWriter
 from pyswarm.manager.dispatcher.serving.outage import knock_until_heard, mark_unheard
 from pyswarm.manager.store.changes import Change, Plan, Update
 from pyswarm.manager.store.formats import SINCE
@@ -79,7 +81,11 @@ class NodeWatch:
         self._clock = clock
         self._entropy = entropy
         self._liveness = Liveness(self._wanted_period())
+        self.data_paths = DataPathWriter(store=store, writer=writer)
         self._changed = asyncio.Event()
+        self._writes: set[asyncio.Timeout] = set()
+        """Of openings that are being written down."""
+        self._is_closed = False
         self._openings = asyncio.Semaphore(OPENINGS_AT_ONCE)
         self._ends: dict[str, SessionEnd] = {}
         self._held_seconds = 0.0
@@ -108,6 +114,7 @@ class NodeWatch:
                 group.create_task(self._call_back(unheard), name="call-nodes-back")
             # Beside each other: the event loop may also be held while that is being written.
             group.create_task(self._declare_down(), name="declare-nodes-down")
+            group.create_task(self.data_paths.run(), name="data-path-writer")
             await self._find_silent()
 
     async def _call_back(self, node_ids: list[str]) -> None:
@@ -191,11 +198,30 @@ class NodeWatch:
         end = self._ends[node_id] = SessionEnd()
         self._liveness.register(node_id, session_id, now=self._now())
         self._changed.set()
+        self.data_paths.opened(node_id, description.data_path)
         await self._may_open.wait()
-        async with self._openings:
+        async with self._openings, self._while_leading():
             await self._set_state(node_id, NodeState.READY, "", description=description, addr=addr)
         log.info("session opened", node=node_id, session=session_id, addr=addr)
         return session_id, end
+
+    @asynccontextmanager
+    async def _while_leading(self) -> AsyncIterator[None]:
+        """Give a write up when this manager leads no longer. Raises Unavailable then.
+
+        The writer would propose it again in a later term, when another leader may have given the node's number away.
+        """
+        if self._is_closed:
+            raise Unavailable("leadership was lost")
+        try:
+            async with asyncio.timeout(None) as limit:
+                self._writes.add(limit)
+                try:
+                    yield
+                finally:
+                    self._writes.discard(limit)
+        except TimeoutError as error:
+            raise Unavailable("leadership was lost") from error
 
     def admitted(self, node: Node) -> None:
         """Expect a node's first session, so that one that never comes is DOWN in the end and can be removed."""
@@ -249,11 +275,15 @@ class NodeWatch:
 
     def close(self) -> None:
         """End every session's streams: this manager leads no longer."""
+        self._is_closed = True
+        while self._writes:
+            self._writes.pop().reschedule(0.0)
         for node_id in list(self._ends):
             self.end(node_id)
 
     def end(self, node_id: str) -> None:
         """End the node's session, if it has one."""
+        self.data_paths.ended(node_id)
         end = self._ends.pop(node_id, None)
         if end is not None:
             end.come()
@@ -274,10 +304,14 @@ class NodeWatch:
             changed = self._in_state(node, state, message)
             status = replace(changed.status, addr=addr or node.status.addr)
             changed = replace(changed, status=status, description=description or node.description)
+            if description is not None:
+                changed = self.data_paths.with_path(seen, changed, description.data_path)
             return Plan(() if changed == node else (Update(changed),), why=message or "the node opened a session")
 
         await self._writer.update(change, attempts=20)
 
     def _in_state(self, node: Node, state: NodeState, message: str) -> Node:
+        """Return the node as it is when a session begins or has ended: its troubles are those of one session."""
         changed_at = node.status.changed_at if node.status.state is state else self._clock.now()
-        return replace(node, status=replace(node.status, state=state, message=message, changed_at=changed_at))
+        status = replace(node.status, state=state, message=message, changed_at=changed_at, network_troubles=())
+        return replace(node, status=status)

@@ -4,6 +4,7 @@ import asyncio
 from collections import deque
 from functools import partial
 
+from pyswarm.manager.dispatcher.data_paths import knows_networks
 from pyswarm.manager.dispatcher.reports import Report, fold
 from pyswarm.manager.store.changes import Change, Update
 from pyswarm.manager.store.store import Store
@@ -41,6 +42,8 @@ class ReportWriter:
         self._under_way: list[Call] = []
         self._came = asyncio.Event()
         self._drained = asyncio.Event()
+        self._shut: dict[str, Report] = {}
+        """By task: its last report, while that says that it is shut and not all managers could read that."""
 
     async def write(self, reports: list[Report]) -> None:
         """Have reports written; returns once they are committed. What comes during a write goes into the next.
@@ -55,6 +58,11 @@ class ReportWriter:
         self._waiting.append((reports, done))
         self._came.set()
         await done
+
+    def look_again(self) -> None:
+        """The cluster's format may have been raised."""
+        if self._shut:
+            self._came.set()
 
     async def run(self) -> None:
         """Write until cancelled."""
@@ -93,6 +101,12 @@ class ReportWriter:
     async def _write(self, reports: list[Report]) -> None:
         """Write what the reports change, in parts; what others changed meanwhile is folded anew."""
         now = self._clock.now()
+        if not knows_networks(self._store.view):
+            self._keep_shut(reports)
+        elif self._shut:
+            reports, self._shut = [*self._shut.values(), *reports], {}
+        if not reports:
+            return
         for _ in range(ATTEMPTS):
             plan = fold(self._store.view, reports, now=now)
             if not plan.changes:
@@ -105,6 +119,16 @@ class ReportWriter:
             overtaken = {_task_id(change) for part in outcome.overtaken for change in part.changes}
             reports = [report for report in reports if report.task_id in overtaken]
         raise outcome.overtaken[0].conflict
+
+    def _keep_shut(self, reports: list[Report]) -> None:
+        for report in reports:
+            task = self._store.view.task(report.task_id)
+            if task is None or task.node_id != report.node_id:
+                continue
+            if report.status.is_shut and not report.status.state.is_terminal:
+                self._shut[task.id] = report
+            else:
+                self._shut.pop(task.id, None)
 
 
 def _answer(done: asyncio.Future[None], failure: SwarmError | None) -> None:

@@ -59,3 +59,7 @@ class DispatcherServicer(dispatcher_pb2_grpc.DispatcherServicer):
     async def Pause(self, request: pb.PauseRequest, context: Any) -> pb.PauseResponse:
         self._edge().nodes.pause(current_caller().node_id, request.session_id)
         return pb.PauseResponse()
+
+    async def Withdraw(self, request: pb.WithdrawRequest, context: Any) -> pb.WithdrawResponse:
+        await self._edge().withdraw(current_caller().node_id, request.session_id)
+        return pb.WithdrawResponse()

@@ -9,13 +9,14 @@ import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Coroutine, Iterable
 from typing import Any
 
-from pyswarm.manager.dispatcher.assignments import Assignments, assignments_of, difference
+from pyswarm.manager.dispatcher.data_paths import checked_troubles
 from pyswarm.manager.dispatcher.reports import Report
+from pyswarm.manager.dispatcher.serving.assigner import Assigner
 from pyswarm.manager.dispatcher.serving.hub import DispatcherEdge
-from pyswarm.manager.dispatcher.serving.messages import assignments_messages
 from pyswarm.manager.dispatcher.serving.node_watch import SessionEnd
 from pyswarm.proto.codec.messages import from_message
 from pyswarm.proto.errors import InvalidArgument
+from pyswarm.proto.model.networks import NetworkTrouble
 from pyswarm.proto.model.objects import TaskStatus
 from pyswarm.proto.rpc.identity import Caller
 from pyswarm.proto.v1 import dispatcher_pb2 as pb
@@ -30,7 +31,7 @@ class Session:
         self._caller = caller
         self._id = session_id
         self._end = end
-        self._kinds = frozenset(kinds)
+        self._assigner = Assigner(edge, caller.node_id, session_id, frozenset(kinds))
         self._waiting: dict[str, pb.SessionResponse] = {}
         self._woken = asyncio.Event()
         self._written = asyncio.Event()
@@ -45,7 +46,7 @@ class Session:
         """Answer `requests` and tell what there is to tell, until the session is over."""
         stops = (self._edge.listen_to_news(self._caller.node_id, self._hear_news), self._end.wakes(self._woken))
         self._begin(self._listen(requests))
-        self._begin(self._assign())
+        self._begin(self._assigner.run(self._assign))
         try:
             while not self._end.is_over:
                 self._woken.clear()
@@ -125,6 +126,11 @@ class Session:
                 await is_answered.wait()
                 is_answered.clear()
                 self._begin(self._report(request.reports.reports, is_answered))
+            elif kind == "receipt":
+                self._assigner.received(request.receipt.sequence)
+            elif kind == "troubles":
+                said = (from_message(each, NetworkTrouble) for each in request.troubles.troubles)
+                self._edge.nodes.data_paths.note_troubles(self._caller.node_id, checked_troubles(said))
             else:
                 raise InvalidArgument(f"an open session has no use for a message of kind {kind}")
         await is_answered.wait()
@@ -142,31 +148,10 @@ class Session:
 
     # -- what it is to do
 
-    async def _assign(self) -> None:
-        """Tell the agent its tasks whenever they change: the whole set first, then the differences."""
-        edge, node_id = self._edge, self._caller.node_id
-        woken = asyncio.Event()
-        stop = edge.listen(node_id, woken)
-        try:
-            told, sequence = Assignments(), 0
-            while True:
-                woken.clear()
-                async with edge.turns:
-                    now = assignments_of(edge.store.view, node_id, told=told)
-                    changed = difference(told, now)
-                    is_news = changed or not sequence
-                    messages = assignments_messages(changed, edge.specs, sequence, self._kinds) if is_news else []
-                    told = now
-                    await asyncio.sleep(0)
-                if messages:
-                    sequence += 1
-                    for message in messages:
-                        await self._say("assignments", message)
-                    await self._until_written("assignments")
-                    await asyncio.sleep(edge.assignments_apart_seconds)
-                await woken.wait()
-        finally:
-            stop()
+    async def _assign(self, part: pb.SessionResponse, is_last: bool) -> None:
+        await self._say("assignments", part)
+        if is_last:
+            await self._until_written("assignments")
 
 
 def _session_message(edge: DispatcherEdge, node_id: str, session_id: str) -> pb.SessionResponse:

@@ -189,7 +189,7 @@ class SimAgent:
 
     async def _assignments(self, edge: DispatcherEdge, end: SessionEnd) -> None:
         woken = asyncio.Event()
-        stops = (edge.listen(self.node_id, woken), end.wakes(woken))
+        stops = (edge.listen(self.node_id, lambda _: woken.set()), end.wakes(woken))
         try:
             while not end.is_over:
                 now = assignments_of(edge.store.view, self.node_id)

@@ -5,7 +5,7 @@ from lib.builders import a_revision, a_service, a_task
 
 from pyswarm.manager.dispatcher.assignments import Assigned, Difference, Needed
 from pyswarm.manager.dispatcher.serving import messages
-from pyswarm.manager.dispatcher.serving.messages import ENCODERS, EncodedSpecs, assignments_messages
+from pyswarm.manager.dispatcher.serving.messages import ENCODERS, Due, EncodedSpecs, assignments_messages
 from pyswarm.proto.model.objects import Config, Secret
 from pyswarm.proto.model.spec import ConfigSpec, SecretSpec
 from pyswarm.proto.v1 import dispatcher_pb2 as pb
@@ -30,7 +30,7 @@ RELEASED = {1, 2, 3, 4, 5, 6, 7, 8}
 def told(changed: Difference, kinds: tuple[str, ...]) -> pb.AssignmentsMessage:
     """Return what an agent puts together from the parts."""
     whole = pb.AssignmentsMessage()
-    for part in assignments_messages(changed, EncodedSpecs(), 1, kinds):
+    for part in assignments_messages(Due(2, changed), EncodedSpecs(), kinds):
         whole.MergeFrom(part.assignments)
     return whole
 

@@ -304,7 +304,7 @@ async def test_the_more_nodes_there_are_the_longer_each_of_them_gathers_its_repo
 ):
     monkeypatch.setattr(edge, "REPORTS_PER_SECOND_MAX", 10)
     for number in range(20):
-        leader.edge.listen(f"n{number}", asyncio.Event())
+        leader.edge.listen(f"n{number}", lambda _: None)
     assert (await leader.report(TaskState.RUNNING, "t00")).apart_seconds == 2.0
 
 

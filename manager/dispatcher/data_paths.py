@@ -1,0 +1,90 @@
+"""What managers keep of what a node says of its way to the others, and of its troubles there (pure).
+
+A node's address, MTU and key are handed to other nodes, which put them into their kernels. So only what is well formed
+is kept, in its usual spelling. A node that says nonsense keeps its session and its tasks, and `lacks` says why it gets
+none with networks.
+"""
+
+from base64 import b64decode, b64encode
+from collections.abc import Iterable
+from ipaddress import IPv4Network, IPv6Address, ip_address
+from itertools import islice
+from typing import Final
+
+from msgspec.structs import replace
+
+from pyswarm.manager.store.formats import SINCE
+from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.proto.model.networks import DataPath, NetworkTrouble
+
+ROUTED_MAX: Final = 64
+ROUTED_PREFIX_MIN: Final = 8
+"""A wider route is a default route in disguise, and would leave no subnet to choose."""
+
+MTU_MIN: Final = 576
+MTU_MAX: Final = 65_535
+"""What every IPv4 host takes (RFC 791), and the longest packet there is."""
+
+KEY_BYTES: Final = 32
+TROUBLES_MAX: Final = 16
+TEXT_MAX: Final = 500
+
+_SHOWN_MAX: Final = 60
+
+
+def knows_networks(seen: Snapshot) -> bool:
+    """Whether all managers can read data paths, numbers, troubles and that a task is shut."""
+    return seen.cluster is None or seen.cluster.format >= SINCE["NodeDescription.data_path"]
+
+
+def checked_path(said: DataPath) -> DataPath:
+    """Return what is kept of a node's data path."""
+    routed = tuple(dict.fromkeys(filter(None, map(_routed, said.routed[:ROUTED_MAX]))))
+    address, lacks = _address(said.address), _line(said.lacks)
+    if not address:
+        unusable = f"its data path address {said.address[:_SHOWN_MAX]!r} is no address of one machine"
+        return DataPath(routed=routed, lacks=lacks or unusable)
+    if said.mtu < MTU_MIN:
+        too_small = f"the link of its data path takes {said.mtu} bytes, and tunnels need {MTU_MIN}"
+        return DataPath(address, MTU_MIN, routed, lacks=lacks or too_small)
+    mtu, key = min(said.mtu, MTU_MAX), _key(said.public_key)
+    return replace(said, address=address, mtu=mtu, routed=routed, public_key=key, lacks=lacks)
+
+
+def checked_troubles(said: Iterable[NetworkTrouble]) -> tuple[NetworkTrouble, ...]:
+    """Return what is kept of a node's troubles."""
+    return tuple(NetworkTrouble(_line(each.what), _line(each.remedy)) for each in islice(said, TROUBLES_MAX))
+
+
+def _address(text: str) -> str:
+    try:
+        address = ip_address(text)
+    except ValueError:
+        return ""
+    if isinstance(address, IPv6Address):
+        # A zone is free text, and names a link of the node that says it.
+        is_foreign = bool(address.scope_id or address.ipv4_mapped or address.is_link_local)
+    else:
+        is_foreign = address.is_reserved  # class E stands for nodes inside the tunnels
+    return "" if is_foreign or address.is_multicast or address.is_unspecified else str(address)
+
+
+def _routed(text: str) -> str:
+    try:
+        network = IPv4Network(text, strict=False)
+    except ValueError:
+        return ""
+    return str(network) if network.prefixlen >= ROUTED_PREFIX_MIN else ""
+
+
+def _key(text: str) -> str:
+    try:
+        key = b64decode(text, validate=True)
+    except ValueError:
+        return ""
+    return b64encode(key).decode() if len(key) == KEY_BYTES else ""
+
+
+def _line(text: str) -> str:
+    """Return the beginning of a text that ends up on terminals, without what would steer them."""
+    return "".join(character if character.isprintable() else " " for character in text[:TEXT_MAX])

@@ -1,0 +1,56 @@
+"""Who has a part in the routing mesh: the nodes that take connections, and the ports that tasks serve (pure).
+
+A node whose description does not say `has_mesh` has no part in it: it answers for its own tasks alone.
+"""
+
+from collections.abc import Iterable
+
+from pyswarm.manager.dispatcher.networks import has_ipv6, peer_of
+from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.manager.tasks.placement import satisfies
+from pyswarm.proto.model.network_views import OwnPlace
+from pyswarm.proto.model.networks import DEFAULT_DATA_PATH_PORT, HOST, NONE
+from pyswarm.proto.model.objects import Network, Node
+from pyswarm.proto.model.spec import ClusterSpec, PortConfig, TaskSpec
+from pyswarm.proto.model.states import PublishMode
+
+Port = tuple[str, int]
+"""A protocol and the number that is published."""
+
+
+def ingress_ports(template: TaskSpec, ports: Iterable[PortConfig]) -> tuple[Port, ...]:
+    """Return the ports that the mesh deals out to tasks of this template."""
+    if any(on.network_id in (HOST, NONE) for on in template.networks):
+        return ()
+    found = {
+        (p.protocol, p.published_port) for p in ports if p.published_port and p.publish_mode is PublishMode.INGRESS
+    }
+    return tuple(sorted(found))
+
+
+def is_published_for_ipv6(seen: Snapshot, template: TaskSpec) -> bool:
+    return any(has_ipv6(seen.find(Network, on.network_id)) for on in template.networks)
+
+
+def has_mesh(node: Node) -> bool:
+    path = node.description.data_path
+    return path is not None and path.has_mesh and peer_of(node) is not None
+
+
+def is_entry(node: Node, cluster: ClusterSpec) -> bool:
+    """Whether a node takes connections for the ports of others.
+
+    One that is down stays an entry: it may be cut off from the managers alone, and then goes on handing connections on.
+    """
+    return has_mesh(node) and not node.status.has_left and satisfies(node, cluster.mesh_nodes)
+
+
+def cluster_spec(seen: Snapshot) -> ClusterSpec:
+    return seen.cluster.spec if seen.cluster is not None else ClusterSpec()
+
+
+def place_of(node: Node, cluster: ClusterSpec) -> OwnPlace | None:
+    """Return what a node is in the data path; None while it has no number."""
+    if not node.number:
+        return None
+    return OwnPlace(node.number, cluster.data_path_port or DEFAULT_DATA_PATH_PORT, is_entry(node, cluster))

@@ -1,0 +1,233 @@
+"""Keep the views of all networks and of the mesh in step with the store, at a cost that depends on the change (pure).
+
+Events say only which objects to look at. What each brought is computed from the snapshot before, what it brings from
+the one after (presence.py), so nothing is kept for a task but its endpoints. Tasks of a service that has neither
+networks nor ports in ingress mode cost one look into a set.
+"""
+
+from collections import Counter
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass, field
+from itertools import chain
+
+from msgspec import Struct
+
+from pyswarm.manager.dispatcher.mesh import has_mesh, ingress_ports
+from pyswarm.manager.dispatcher.networks import is_placed, is_serving, reached_as, services_on, settings_of
+from pyswarm.manager.dispatcher.presence import MESH, Presence, of_attachment, of_entry, of_task
+from pyswarm.manager.dispatcher.topics import Topics
+from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.manager.store.transition import Event
+from pyswarm.manager.tasks.placement import is_lost
+from pyswarm.proto.model.objects import Attachment, Cluster, Network, Node, Object, Revision, Service, Task
+from pyswarm.proto.model.states import TaskState
+
+
+class Stop(Struct, frozen=True):
+    """A task that runs and is to stop, and the topics through which it has got connections."""
+
+    task: Task
+    topics: tuple[str, ...]
+
+
+@dataclass
+class _Touched:
+    """The ids of the objects to look at."""
+
+    networks: set[str] = field(default_factory=set)
+    services: set[str] = field(default_factory=set)
+    nodes: set[str] = field(default_factory=set)
+    tasks: set[str] = field(default_factory=set)
+    attachments: set[str] = field(default_factory=set)
+
+
+class NetworkTable:
+    """`topics` are as of `seen`. It is empty until `fill` has been run to its end."""
+
+    def __init__(self) -> None:
+        self.seen = Snapshot()
+        self.topics = Topics()
+        self._lost: set[str] = set()
+        self._concerned: Counter[str] = Counter()
+        """By service: how many of its revisions have networks, or ports in ingress mode."""
+
+    def hearers(self, topic_ids: Iterable[str]) -> set[str]:
+        """Return the nodes that are to know of any of these topics, but for those that are lost."""
+        return self.topics.hearers(topic_ids) - self._lost
+
+    def fill(self, seen: Snapshot) -> Iterator[Stop | None]:
+        """Take in all there is. Yields after each object, for others to have their turn: its Stop, if it has one."""
+        before, self.seen = self.seen, seen
+        for network in seen.all(Network):
+            self.topics.open(network.id, settings_of(network))
+            yield None
+        for node in seen.nodes():
+            self._look_at_node(before, node.id)
+            yield None
+        for service in seen.services():
+            self._look_at_service(before, service.id)
+            yield None
+        for revision in seen.revisions():
+            self._count_revision(revision, 1)
+            yield None
+        for attachment in seen.all(Attachment):
+            self.topics.swap(None, of_attachment(seen, attachment.id))
+            yield None
+        for service_id in sorted(self._concerned):
+            for task_id in seen.ids_by(Task, "service", service_id):
+                presence = of_task(seen, task_id)
+                self._swap_task(None, presence)
+                yield _stop(seen.task(task_id), presence)
+
+    def follow(self, events: Iterable[Event], seen: Snapshot) -> list[Stop]:
+        """Take in the commit that led to `seen`. Return the tasks that were serving and are told to stop by it."""
+        before, self.seen = self.seen, seen
+        touched = self._touched_by(events)
+        for network_id in sorted(touched.networks):
+            if (network := seen.find(Network, network_id)) is not None:
+                self.topics.open(network_id, settings_of(network))
+        for node_id in sorted(touched.nodes):
+            self._look_at_node(before, node_id)
+        for service_id in sorted(touched.services):
+            self._look_at_service(before, service_id)
+        for attachment_id in sorted(touched.attachments):
+            self.topics.swap(of_attachment(before, attachment_id), of_attachment(seen, attachment_id))
+        stops = [stop for task_id in sorted(touched.tasks) if (stop := self._look_at_task(before, task_id))]
+        for network_id in sorted(touched.networks):
+            if seen.find(Network, network_id) is None:
+                self.topics.close(network_id)
+        return stops
+
+    # -- what an event concerns
+
+    def _touched_by(self, events: Iterable[Event]) -> _Touched:
+        touched = _Touched()
+        tasks: list[Event] = []
+        for event in events:
+            if event.kind == "task":
+                tasks.append(event)
+            else:
+                self._touch(touched, event)
+        # After the revisions of this commit were counted. With one that went, its service may concern nobody any more.
+        if self._concerned or touched.services:
+            for event in tasks:
+                task = event.object
+                assert isinstance(task, Task)
+                if (task.service_id in self._concerned or task.service_id in touched.services) and _is_seen(event):
+                    touched.tasks.add(task.id)
+        return touched
+
+    def _touch(self, touched: _Touched, event: Event) -> None:
+        seen, changed = self.seen, event.object
+        old, new = (changed, None) if event.action == "delete" else (event.old, changed)
+        if isinstance(changed, Service):
+            touched.services.add(changed.id)
+        elif isinstance(changed, Attachment):
+            touched.attachments.add(changed.id)
+        elif isinstance(changed, Revision):
+            self._count_revision(new, 1)
+            self._count_revision(old, -1)
+            if _concerns(old) or _concerns(new):
+                touched.services.add(changed.service_id)
+                touched.tasks.update(self._tasks_of(changed))
+        elif isinstance(changed, Node):
+            touched.nodes.add(changed.id)
+            if _as_its_containers_show(old) != _as_its_containers_show(new):
+                touched.attachments.update(seen.ids_by(Attachment, "node", changed.id))
+                if self._concerned:
+                    tasks = seen.tasks_of_node(changed.id)
+                    touched.tasks.update(task.id for task in tasks if task.service_id in self._concerned)
+        elif isinstance(changed, Network):
+            if not (isinstance(old, Network) and new is not None and settings_of(old) == settings_of(changed)):
+                touched.networks.add(changed.id)
+                touched.services.update(seen.ids_by(Service, "network", changed.id))
+                touched.attachments.update(seen.ids_by(Attachment, "network", changed.id))
+                revisions = seen.found_by(Revision, "network", changed.id)
+                touched.tasks.update(chain.from_iterable(map(self._tasks_of, revisions)))
+        elif isinstance(changed, Cluster) and changes_places(event):
+            touched.nodes.update(node.id for node in seen.nodes())
+
+    def _tasks_of(self, revision: Revision) -> list[str]:
+        tasks = self.seen.tasks_of_service(revision.service_id)
+        return [task.id for task in tasks if task.spec_version == revision.spec_version]
+
+    def _count_revision(self, revision: Object | None, more: int) -> None:
+        if isinstance(revision, Revision) and _concerns(revision):
+            self._concerned[revision.service_id] += more
+            if not self._concerned[revision.service_id]:
+                del self._concerned[revision.service_id]
+
+    # -- one object, before and now
+
+    def _look_at_node(self, before: Snapshot, node_id: str) -> None:
+        node = self.seen.node(node_id)
+        if node is not None and is_lost(node):
+            self._lost.add(node_id)
+        else:
+            self._lost.discard(node_id)
+        old, new = of_entry(before, node_id), of_entry(self.seen, node_id)
+        if old != new:
+            self.topics.swap(old, new)
+
+    def _look_at_service(self, before: Snapshot, service_id: str) -> None:
+        old, new = before.service(service_id), self.seen.service(service_id)
+        self.topics.swap_service(services_on(old) if old else {}, services_on(new) if new else {})
+        self.topics.count_publishers(_publishes(new) - _publishes(old))
+
+    def _look_at_task(self, before: Snapshot, task_id: str) -> Stop | None:
+        old, new = of_task(before, task_id), of_task(self.seen, task_id)
+        if old == new:
+            return None
+        self._swap_task(old, new)
+        was = before.task(task_id)
+        return _stop(self.seen.task(task_id), new) if was is not None and is_serving(was) else None
+
+    def _swap_task(self, old: Presence | None, new: Presence | None) -> None:
+        self.topics.swap(old, new)
+        self.topics.count_publishers(_is_in_mesh(new) - _is_in_mesh(old))
+
+
+def changes_places(event: Event) -> bool:
+    """Whether an event of the cluster may change what any node is in the data path."""
+    old, new = event.old, event.object
+    if not isinstance(old, Cluster) or not isinstance(new, Cluster):
+        return True
+    return (old.spec.mesh_nodes, old.spec.data_path_port) != (new.spec.mesh_nodes, new.spec.data_path_port)
+
+
+def _stop(task: Task | None, presence: Presence | None) -> Stop | None:
+    if task is None or presence is None or presence.peer is None or task.is_wanted:
+        return None
+    return Stop(task, presence.topics) if task.state is TaskState.RUNNING and not task.status.is_shut else None
+
+
+def _is_seen(event: Event) -> bool:
+    """Whether an event of a task may show in a view: most steps of its start do not."""
+    old, new = event.old, event.object
+    if event.action != "update" or not isinstance(old, Task) or not isinstance(new, Task):
+        return True
+    return _as_views_show(old) != _as_views_show(new)
+
+
+def _as_views_show(task: Task) -> tuple[object, ...]:
+    return (is_placed(task), is_serving(task), task.node_id, task.slot, task.spec_version, task.addresses)
+
+
+def _as_its_containers_show(node: Object | None) -> tuple[object, ...]:
+    if not isinstance(node, Node):
+        return ()
+    return (reached_as(node), has_mesh(node), node.description.hostname, node.description.platform)
+
+
+def _concerns(revision: Object | None) -> bool:
+    if not isinstance(revision, Revision):
+        return False
+    return bool(revision.task_template.networks or ingress_ports(revision.task_template, revision.ports))
+
+
+def _publishes(service: Service | None) -> bool:
+    return service is not None and bool(ingress_ports(service.spec.task_template, service.ports))
+
+
+def _is_in_mesh(presence: Presence | None) -> bool:
+    return presence is not None and MESH in presence.topics

@@ -1,0 +1,82 @@
+"""What one task, attachment or entry node brings into the views of networks and of the mesh (pure).
+
+All views together are the sum of these. network_table.py keeps that sum: when an object changes, it adds what the
+object brings now and takes away what it brought before.
+"""
+
+from collections.abc import Mapping
+from typing import Final
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from pyswarm.manager.dispatcher.mesh import Port, cluster_spec, has_mesh, ingress_ports, is_entry, is_published_for_ipv6
+from pyswarm.manager.dispatcher.networks import (
+    addresses_of,
+    attached_endpoint,
+    endpoints_of,
+    is_placed,
+    is_serving,
+    peer_of,
+    reached_as,
+)
+from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.manager.tasks.placement import is_lost
+from pyswarm.proto.model.network_views import Endpoint, Peer
+from pyswarm.proto.model.objects import Attachment, Network
+
+MESH: Final = ""
+"""What stands for the mesh among the ids of networks."""
+
+
+class Presence(Struct, frozen=True):
+    """The node hears of `topics`: networks by their ids, and the mesh. With a `peer`, others hear of it there.
+
+    `endpoints` are by the id of their network; `served` are the ports for which the mesh may send it connections.
+    """
+
+    node_id: str
+    topics: tuple[str, ...]
+    peer: Peer | None = None
+    endpoints: Mapping[str, Endpoint] = {}
+    served: tuple[Port, ...] = ()
+    has_ipv6: bool = False
+
+
+def of_task(seen: Snapshot, task_id: str) -> Presence | None:
+    task = seen.task(task_id)
+    if task is None or not is_placed(task):
+        return None
+    revision, node = seen.revision_of(task), seen.node(task.node_id)
+    if revision is None or node is None:
+        return None
+    networks = tuple([id for id in addresses_of(task, revision) if seen.find(Network, id) is not None])
+    ports = ingress_ports(revision.task_template, revision.ports) if revision.ports and has_mesh(node) else ()
+    topics = (*networks, MESH) if ports else networks
+    if not topics:
+        return None
+    if (peer := reached_as(node)) is None:
+        return Presence(node.id, topics)
+    endpoints = endpoints_of(task, revision, node)
+    served = ports if is_serving(task) else ()
+    has_ipv6 = bool(served) and is_published_for_ipv6(seen, revision.task_template)
+    return Presence(node.id, topics, peer, {id: endpoints[id] for id in networks}, served, has_ipv6)
+
+
+def of_attachment(seen: Snapshot, attachment_id: str) -> Presence | None:
+    attachment = seen.find(Attachment, attachment_id)
+    if attachment is None or (node := seen.node(attachment.node_id)) is None:
+        return None
+    network_id = attachment.network_id
+    if seen.find(Network, network_id) is None:
+        return None
+    if (peer := reached_as(node)) is None:
+        return Presence(node.id, (network_id,))
+    return Presence(node.id, (network_id,), peer, {network_id: attached_endpoint(attachment, peer.number)})
+
+
+def of_entry(seen: Snapshot, node_id: str) -> Presence | None:
+    node = seen.node(node_id)
+    if node is None or not is_entry(node, cluster_spec(seen)) or (peer := peer_of(node)) is None:
+        return None
+    return Presence(node.id, (MESH,), replace(peer, is_down=is_lost(node)))

@@ -1,0 +1,124 @@
+"""When a task that has served may be told to stop: once nobody sends it new connections (pure: the time is handed in).
+
+The task leaves the views first. Each node that hears of that owes a receipt, the task's own node too, and the task is
+released with the last of them, or at its deadline (`proto/silence.py`). A node whose session has ended owes nothing.
+One that has had no session with this leader yet does: it still acts on what the leader before told it.
+"""
+
+import heapq
+from collections.abc import Collection, Iterable
+from dataclasses import dataclass
+from itertools import count
+
+NOT_ASKED = 0
+"""No message has this number."""
+
+
+@dataclass(eq=False)
+class Hold:
+    """Tasks that wait for the receipts of the same nodes. `tasks` are pairs of a node's id and a task's."""
+
+    tasks: tuple[tuple[str, str], ...]
+    awaited: set[str]
+
+
+class Releases:
+    """What waits under one leader. What may end holds returns those. Moments are seconds on a monotonic clock."""
+
+    def __init__(self) -> None:
+        self._sessions: dict[str, str] = {}
+        """By node: its present session, or "" when it has had one and has none."""
+        self._owed: dict[str, dict[Hold, int]] = {}
+        """By node: the holds that wait for it, each with the number of the message that asked for the receipt."""
+        self._held: dict[str, set[str]] = {}
+        self._deadlines: list[tuple[float, int, Hold]] = []
+        self._order = count()
+
+    def held_on(self, node_id: str) -> Collection[str]:
+        """Return the ids of a node's tasks that are not to be told yet that they shall stop."""
+        return self._held.get(node_id, ())
+
+    def hold(self, tasks: Iterable[tuple[str, str]], hearers: Iterable[str], *, until: float) -> Hold | None:
+        """Have tasks wait for those nodes, which are about to be told; None when there is nobody to wait for.
+
+        A task that waits already keeps its deadline.
+        """
+        awaited = {node_id for node_id in hearers if self._sessions.get(node_id) != ""}
+        if not awaited:
+            return None
+        hold = Hold(tuple([(node_id, id) for node_id, id in tasks if id not in self.held_on(node_id)]), awaited)
+        for node_id, task_id in hold.tasks:
+            self._held.setdefault(node_id, set()).add(task_id)
+        for node_id in awaited:
+            self._owed.setdefault(node_id, {})[hold] = NOT_ASKED
+        heapq.heappush(self._deadlines, (until, next(self._order), hold))
+        return hold
+
+    # -- sessions
+
+    def opened(self, node_id: str, session_id: str) -> None:
+        """A node has a new session, whose messages are numbered anew: what it owes is asked for again."""
+        self._sessions[node_id] = session_id
+        if node_id in self._owed:
+            self._owed[node_id] = dict.fromkeys(self._owed[node_id], NOT_ASKED)
+
+    def closed(self, node_id: str, session_id: str) -> list[Hold]:
+        if self._sessions.get(node_id) != session_id:
+            return []
+        self._sessions[node_id] = ""
+        return self._settle(node_id, tuple(self._owed.get(node_id, ())))
+
+    def forget(self, node_id: str) -> list[Hold]:
+        """The node was removed from the cluster."""
+        self._sessions.pop(node_id, None)
+        return self._settle(node_id, tuple(self._owed.get(node_id, ())))
+
+    def ask(self, node_id: str, session_id: str, sequence: int) -> bool:
+        """Return whether the message of this number, which tells the node all there is by now, wants a receipt."""
+        owed = self._owed.get(node_id)
+        if owed is None or self._sessions.get(node_id) != session_id:
+            return False
+        unasked = [hold for hold, asked in owed.items() if asked == NOT_ASKED]
+        owed |= dict.fromkeys(unasked, sequence)
+        return bool(unasked)
+
+    def received(self, node_id: str, session_id: str, sequence: int) -> list[Hold]:
+        """The node has in force what it was told up to that number."""
+        if self._sessions.get(node_id) != session_id:
+            return []
+        owed = self._owed.get(node_id, {})
+        return self._settle(node_id, [hold for hold, asked in owed.items() if NOT_ASKED < asked <= sequence])
+
+    # -- time
+
+    def next_deadline(self) -> float | None:
+        while self._deadlines and not self._deadlines[0][2].awaited:
+            heapq.heappop(self._deadlines)
+        return self._deadlines[0][0] if self._deadlines else None
+
+    def expired(self, *, now: float) -> list[Hold]:
+        ended: list[Hold] = []
+        while (deadline := self.next_deadline()) is not None and deadline <= now:
+            _, _, hold = heapq.heappop(self._deadlines)
+            for node_id in tuple(hold.awaited):
+                ended += self._settle(node_id, (hold,))
+        return ended
+
+    def _settle(self, node_id: str, holds: Iterable[Hold]) -> list[Hold]:
+        """Have these holds wait for a node no longer."""
+        ended = []
+        for hold in holds:
+            del self._owed[node_id][hold]
+            if not self._owed[node_id]:
+                del self._owed[node_id]
+            hold.awaited.remove(node_id)
+            if not hold.awaited:
+                self._release(hold)
+                ended.append(hold)
+        return ended
+
+    def _release(self, hold: Hold) -> None:
+        for node_id, task_id in hold.tasks:
+            self._held[node_id].remove(task_id)
+            if not self._held[node_id]:
+                del self._held[node_id]

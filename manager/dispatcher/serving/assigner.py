@@ -1,0 +1,109 @@
+"""Tell one session's agent what its node must hold whenever that changes: the whole set first, then the differences.
+
+It looks at the node's tasks only when one of them has changed, and not for news of networks. How what it finds is put
+into messages is messages.py's matter, when they are written session.py's.
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Collection, Iterator
+from contextlib import contextmanager
+
+from pyswarm.manager.dispatcher.assignments import NO_DIFFERENCE, Assignments, assignments_of, difference
+from pyswarm.manager.dispatcher.heard import Heard
+from pyswarm.manager.dispatcher.serving.hub import DispatcherEdge
+from pyswarm.manager.dispatcher.serving.messages import Due, assignments_messages
+from pyswarm.manager.dispatcher.serving.network_watch import Cause
+from pyswarm.proto.v1 import dispatcher_pb2 as pb
+
+
+class Assigner:
+    """Make it once the session is registered."""
+
+    def __init__(self, edge: DispatcherEdge, node_id: str, session_id: str, kinds: Collection[str]) -> None:
+        """`kinds` is what the agent says it can be told to hold."""
+        self._edge = edge
+        self._node_id = node_id
+        self._session_id = session_id
+        self._kinds = kinds
+        node = edge.store.view.node(node_id)
+        self._registered_at = node.version if node is not None else 0
+        self.told = Assignments()
+        self.woken = asyncio.Event()
+        """Set while there may be something to tell."""
+        self._heard = Heard(node_id, kinds)
+        self._sequence = 0
+        self._have_tasks_changed = True
+        self._is_urgent = asyncio.Event()
+
+    async def run(self, say: Callable[[pb.SessionResponse, bool], Awaitable[None]]) -> None:
+        """Have each message said, with whether it is the last of its parts, until cancelled."""
+        edge = self._edge
+        with self.listening():
+            while True:
+                async with edge.turns:
+                    due = self.look()
+                    parts = assignments_messages(due, edge.specs, self._kinds) if due is not None else iter(())
+                    part = next(parts, None)
+                    await asyncio.sleep(0)
+                while part is not None and part.assignments.is_continued:
+                    await say(part, False)
+                    async with edge.turns:
+                        part = next(parts)
+                        await asyncio.sleep(0)
+                if part is not None:
+                    await say(part, True)
+                    del due, parts, part  # thousands of sessions wait here
+                    await self._rest(edge.assignments_apart_seconds)
+                await self.woken.wait()
+
+    @contextmanager
+    def listening(self) -> Iterator[None]:
+        """Be woken, and be waited for by tasks that are to stop."""
+        networks, who = self._edge.networks, (self._node_id, self._session_id)
+        stop = self._edge.listen(self._node_id, self._hear)
+        networks.releases.opened(*who)
+        if not self._heard.knows_networks:
+            networks.release(networks.releases.closed(*who))
+        try:
+            yield
+        finally:
+            stop()
+            networks.release(networks.releases.closed(*who))
+
+    def look(self) -> Due | None:
+        """Return what the agent is to be told now, and count it as told."""
+        self.woken.clear()
+        self._is_urgent.clear()
+        table, releases = self._edge.networks.table, self._edge.networks.releases
+        if table.seen.version < self._registered_at or self._heard.must_wait(table):
+            return None
+        changed = NO_DIFFERENCE
+        if self._have_tasks_changed:
+            self._have_tasks_changed = False
+            now = assignments_of(table.seen, self._node_id, told=self.told, held=releases.held_on(self._node_id))
+            changed, self.told = difference(self.told, now), now
+        untold = self._heard.catch_up(table)
+        wants_receipt = releases.ask(self._node_id, self._session_id, self._sequence + 1)
+        if self._sequence and not (changed or untold or wants_receipt):
+            return None
+        self._sequence += 1
+        return Due(self._sequence, changed, untold, wants_receipt)
+
+    def received(self, sequence: int) -> None:
+        """Take the agent's receipt."""
+        networks = self._edge.networks
+        networks.release(networks.releases.received(self._node_id, self._session_id, sequence))
+
+    def _hear(self, cause: Cause) -> None:
+        self._have_tasks_changed |= cause >= Cause.TASKS
+        if cause is Cause.RELEASE:
+            self._is_urgent.set()
+        self.woken.set()
+
+    async def _rest(self, seconds: float) -> None:
+        """Wait so long for more to tell, unless a task has waited for its stop already."""
+        timer = asyncio.get_running_loop().call_later(seconds, self._is_urgent.set)
+        try:
+            await self._is_urgent.wait()
+        finally:
+            timer.cancel()

@@ -1,0 +1,142 @@
+"""All networks and the mesh as the sum of what is present on them, and which nodes hear of which (pure).
+
+It adds and takes away what it is given. Which objects bring what is presence.py's matter, and when they have changed
+network_table.py's.
+"""
+
+from collections.abc import Hashable, Iterable, Mapping
+from typing import TypeVar
+
+from pyswarm.manager.dispatcher.presence import MESH, Presence
+from pyswarm.manager.dispatcher.topic import Entry, Key, Topic
+from pyswarm.proto.model.network_views import NetworkService, NetworkSettings, Share
+
+K = TypeVar("K", bound=Hashable)
+
+
+class Topics:
+    """The mesh is always kept, and told only while `has_ports`."""
+
+    def __init__(self) -> None:
+        self._topics = {MESH: Topic(MESH, None)}
+        self._heard_by: dict[str, dict[str, int]] = {}
+        """By node and topic: how many reasons the node has to hear of it."""
+        self._peers: dict[str, dict[int, int]] = {MESH: {}}
+        """By topic and number: how many reasons there are to tell of the peer."""
+        self._serving: dict[tuple[str, int, int, bool], int] = {}
+        """Tasks by protocol, port, the number of their node, and whether they serve IPv6."""
+        self._publishers = 0
+        self._woken: set[str] = set()
+
+    # -- reading
+
+    @property
+    def has_ports(self) -> bool:
+        return self._publishers > 0
+
+    def heard_by(self, node_id: str) -> list[Topic]:
+        """Return what a node is to know of, by id."""
+        ids = sorted(self._heard_by.get(node_id, ()))
+        return [self._topics[id] for id in ids if id != MESH or self.has_ports]
+
+    def hearers(self, topic_ids: Iterable[str]) -> set[str]:
+        """Return the nodes that are to know of any of these topics."""
+        return set().union(*(self._topics[id].hearers for id in topic_ids if id in self._topics))
+
+    def take_woken(self) -> set[str]:
+        """Return the nodes for which there are news since this was last asked."""
+        woken, self._woken = self._woken, set()
+        return woken
+
+    # -- changing
+
+    def open(self, network_id: str, settings: NetworkSettings) -> None:
+        """Have a network, before anything is present on it."""
+        topic = self._topics.get(network_id)
+        if topic is None:
+            self._topics[network_id], self._peers[network_id] = Topic(network_id, settings), {}
+        elif topic.settings != settings:
+            topic.resettle(settings)
+            self._woken |= topic.hearers
+
+    def close(self, network_id: str) -> None:
+        """Forget a network, after all has left it."""
+        del self._topics[network_id], self._peers[network_id]
+
+    def count_publishers(self, more: int) -> None:
+        """Count services and tasks that have ports in ingress mode."""
+        had_ports = self.has_ports
+        self._publishers += more
+        if self.has_ports != had_ports:
+            self._woken |= self._topics[MESH].hearers
+
+    def swap_service(self, old: Mapping[str, NetworkService], new: Mapping[str, NetworkService]) -> None:
+        """Replace what a service is on its networks, by their ids."""
+        for network_id, service in {**old, **new}.items():
+            if network_id in self._topics:
+                self._put(network_id, ("services", service.id), new.get(network_id))
+
+    def swap(self, old: Presence | None, new: Presence | None) -> None:
+        """Replace what an object brings. The new is added first, so that what both have is no news."""
+        if new is not None:
+            self._count(new, 1)
+            for network_id, endpoint in new.endpoints.items():
+                self._put(network_id, ("endpoints", endpoint.address), endpoint)
+        if old is not None:
+            for network_id, endpoint in old.endpoints.items():
+                key: Key = ("endpoints", endpoint.address)
+                is_kept = new is not None and new.endpoints.get(network_id) == endpoint
+                # The write that frees an address may give it to another.
+                if not is_kept and self._topics[network_id].get(key) == endpoint:
+                    self._put(network_id, key, None)
+            self._count(old, -1)
+        for changed in (old, new):
+            if changed is not None:
+                self._put_shares(changed)
+
+    def _count(self, presence: Presence, more: int) -> None:
+        node_id, peer = presence.node_id, presence.peer
+        heard = self._heard_by.setdefault(node_id, {})
+        for id in presence.topics:
+            topic = self._topics[id]
+            if not _add(heard, id, more):
+                topic.hearers.discard(node_id)
+                topic.up_to_date.discard(node_id)
+                self._woken.add(node_id)
+            elif node_id not in topic.hearers:
+                topic.hearers.add(node_id)
+                self._woken.add(node_id)
+            if peer is None:
+                continue
+            if not _add(self._peers[id], peer.number, more):
+                self._put(id, ("peers", peer.number), None)
+            elif more > 0:
+                self._put(id, ("peers", peer.number), peer)
+        if not heard:
+            del self._heard_by[node_id]
+        if peer is not None:
+            for protocol, port in presence.served:
+                _add(self._serving, (protocol, port, peer.number, presence.has_ipv6), more)
+
+    def _put_shares(self, presence: Presence) -> None:
+        if presence.peer is None:
+            return
+        for protocol, port in presence.served:
+            known_by = (protocol, port, presence.peer.number)
+            with_ipv6 = self._serving.get((*known_by, True), 0)
+            tasks = with_ipv6 + self._serving.get((*known_by, False), 0)
+            self._put(MESH, ("shares", known_by), Share(*known_by, tasks, with_ipv6 > 0) if tasks else None)
+
+    def _put(self, topic_id: str, key: Key, entry: Entry | None) -> None:
+        topic = self._topics[topic_id]
+        if topic.put(key, entry) and topic.up_to_date:
+            self._woken |= topic.up_to_date
+            topic.up_to_date.clear()
+
+
+def _add(counts: dict[K, int], key: K, more: int) -> int:
+    """Change a count and return it; one of nothing is not kept."""
+    count = counts[key] = counts.get(key, 0) + more
+    if not count:
+        del counts[key]
+    return count
