@@ -123,6 +123,11 @@ class NodePaths:
         return self.run / "names.log"
 
     @property
+    def names_socket(self) -> Path:
+        """Where `pyswarm-names` hands its sockets to a new pyswarmd."""
+        return self.run / "names.sock"
+
+    @property
     def supervisor_socket(self) -> Path:
         return self.run / "pyswarmd.sock"
 

@@ -4,7 +4,8 @@
     pyswarmd [--root ROOT] --validate
 
 Starts, adopts and restarts this node's daemons, makes the node part of a cluster and takes it out again. When it is
-killed, the daemons and all containers go on; a new one adopts them. SIGTERM ends the daemons and leaves the containers.
+killed, the daemons and all containers go on; a new one adopts them. SIGTERM ends the daemons and leaves the containers,
+with their name server.
 """
 
 import argparse

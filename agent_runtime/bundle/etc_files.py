@@ -2,7 +2,7 @@
 
 from collections.abc import Sequence
 
-from pyswarm.proto.codec.name_servers import is_on_loopback, name_servers
+from pyswarm.proto.codec.name_servers import OWN_RESOLVER, is_on_loopback, name_servers, search_domains
 from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.model.networks import HOST
 from pyswarm.proto.v1 import runtime_pb2 as pb
@@ -37,7 +37,11 @@ def resolv_conf(config: pb.ContainerConfig, machine: str) -> str:
 
     `machine` is the machine's own file.
     """
-    servers, search, options = list(config.dns_servers), list(config.dns_search), list(config.dns_options)
+    servers, search, options = (
+        list(config.dns_servers),
+        config.dns_search or search_domains(machine),
+        list(config.dns_options),
+    )
     if not servers and config.network_namespace == HOST:
         servers = name_servers(machine)
     elif not servers:
@@ -45,12 +49,11 @@ def resolv_conf(config: pb.ContainerConfig, machine: str) -> str:
         servers = [server for server in dict.fromkeys(reached) if server]
     for line in machine.splitlines():
         words = line.split()
-        if len(words) < 2:
-            continue
-        if words[0] in ("search", "domain") and not config.dns_search:
-            search = words[1:]
-        elif words[0] == "options" and not config.dns_options:
+        if len(words) > 1 and words[0] == "options" and not config.dns_options:
             options = words[1:]
+    if list(config.dns_servers) == [OWN_RESOLVER] and not any(map(_is_ndots, config.dns_options)):
+        # A service's name has no dot, and is to be asked as it is before any search domain is tried.
+        options = [*(option for option in options if not _is_ndots(option)), "ndots:0"]
     lines = [f"nameserver {server}" for server in servers]
     lines += [f"search {' '.join(search)}"] * bool(search) + [f"options {' '.join(options)}"] * bool(options)
     return "".join(f"{line}\n" for line in lines)
@@ -59,6 +62,10 @@ def resolv_conf(config: pb.ContainerConfig, machine: str) -> str:
 def names_a_server(machine: str) -> bool:
     """Whether a resolver's file names a server that every container can reach."""
     return any(_reached_at(server, "") for server in name_servers(machine))
+
+
+def _is_ndots(option: str) -> bool:
+    return option.startswith("ndots:")
 
 
 def _reached_at(server: str, machines_resolver: str) -> str:

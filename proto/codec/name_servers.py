@@ -5,12 +5,22 @@ container finds the machine, from where the worker's rules lead to it.
 """
 
 import ipaddress
+from typing import Final
+
+OWN_RESOLVER: Final = "127.0.0.11"
+"""Where a container on a network asks for names, as with Docker: programs' configurations name it."""
 
 
 def name_servers(resolv_conf: str) -> list[str]:
     """Return the addresses behind `nameserver`, in their order."""
     lines = (line.split() for line in resolv_conf.splitlines())
     return [words[1] for words in lines if len(words) > 1 and words[0] == "nameserver"]
+
+
+def search_domains(resolv_conf: str) -> list[str]:
+    """Return what a resolver tries behind a short name: the last line that says so counts."""
+    lines = [line.split() for line in resolv_conf.splitlines()]
+    return next((words[1:] for words in reversed(lines) if len(words) > 1 and words[0] in ("search", "domain")), [])
 
 
 def is_on_loopback(server: str) -> bool:

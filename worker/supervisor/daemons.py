@@ -12,7 +12,7 @@ import signal
 import subprocess
 import sys
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from pathlib import Path
 from select import PIPE_BUF
 
@@ -42,6 +42,7 @@ MODULES = {
     "pyswarm-runtime": "pyswarm.agent_runtime.main",
     "pyswarm-worker": "pyswarm.worker.main",
     "pyswarm-manager": "pyswarm.manager.main",
+    "pyswarm-names": "pyswarm.worker.names.main",
 }
 
 _MEMORY = {"MALLOC_MMAP_THRESHOLD_": str(2 << 20), "MALLOC_TRIM_THRESHOLD_": str(4 << 20)}
@@ -146,7 +147,7 @@ class Daemon:
                 return
             self.restarts += 1
             ended_at_once += 1
-            if loop.time() - started >= STEADY_SECONDS:
+            if loop.time() - started >= STEADY_SECONDS or self._is_hurried(status):
                 pause = PAUSE_FIRST_SECONDS
                 ended_at_once = 0
                 self.fails.clear()
@@ -155,6 +156,13 @@ class Daemon:
             log.warning("daemon ended", daemon=self.name, status=status, restart_in_seconds=pause)
             await asyncio.sleep(pause)
             pause = min(pause * 2, PAUSE_MAX_SECONDS)
+
+    def _is_hurried(self, status: int | None) -> bool:  # noqa: ARG002
+        """Whether it is started again after the shortest pause, however often it has ended like this."""
+        return False
+
+    def _standard_input(self) -> AbstractContextManager[int]:
+        return _readable_once("\n".join(self.unlock_keys).encode())
 
     async def _live(self) -> int | None:
         """Adopt the daemon's process, else start one, and return its status when it has ended."""
@@ -185,10 +193,10 @@ class Daemon:
         command = [sys.executable, *self._arguments]
         if self.unlock_keys:
             command.append(KEYS_FOLLOW)
-        with self.log_file.open("ab") as output, _readable_once("\n".join(self.unlock_keys).encode()) as keys:
+        with self.log_file.open("ab") as output, self._standard_input() as given:
             child = subprocess.Popen(
                 command,
-                stdin=keys,
+                stdin=given,
                 stdout=output,
                 stderr=output,
                 cwd="/",

@@ -49,6 +49,10 @@ class Membership:
         """Start what this node should run: after a boot, or after pyswarmd itself was restarted."""
         self._recover_certificates()
         try:
+            await self.daemons.names.look()
+        except (SwarmError, OSError) as error:
+            log.error("containers have no name server", reason=str(error))
+        try:
             record = self.record()
         except FailedPrecondition as error:
             # Up all the same: it is pyswarmd that a node leaves its cluster with, which is the way out.
@@ -70,6 +74,7 @@ class Membership:
         """
         # SIGUSR2 asks the worker to end its tasks and to tell the managers before it ends.
         await self.daemons.worker.stop(signal.SIGUSR2, seconds=asked.seconds)
+        await self.daemons.names.end()
         await self.daemons.stop()
         return {}
 
@@ -223,6 +228,11 @@ class Membership:
         self.daemons.has_session.set()
         return {}
 
+    async def names(self) -> Answer:
+        """Waits for no other operation: `leave` waits for the worker, which asks for this meanwhile."""
+        await self.daemons.names.look()
+        return {}
+
     async def trouble(self, asked: requests.Trouble) -> Answer:
         self.daemons.trouble = (asked.message, asked.remedy)
         return {}
@@ -314,6 +324,7 @@ class Membership:
     async def _forget(self) -> None:
         """Belong to no cluster (any more): end the daemons of the cluster and remove this node's state. Images stay."""
         await self.daemons.leave_cluster()
+        await self.daemons.names.end()
         self.daemons.manager.unlock_keys = ()
         # The record goes first: a crash from here on leaves a machine that belongs to no cluster.
         self._paths.node_file.unlink(missing_ok=True)

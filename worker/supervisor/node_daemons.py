@@ -10,6 +10,7 @@ from pyswarm.proto.node_record import NodeRecord
 from pyswarm.proto.paths import NodePaths
 from pyswarm.proto.silence import FIRST_SESSION_SECONDS
 from pyswarm.worker.supervisor.daemons import Daemon
+from pyswarm.worker.supervisor.names_daemon import NamesDaemon
 
 Say = Callable[[str], Awaitable[None]]
 
@@ -31,6 +32,7 @@ class NodeDaemons:
         self.runtime = Daemon("pyswarm-runtime", paths)
         self.worker = Daemon("pyswarm-worker", paths)
         self.manager = Daemon("pyswarm-manager", paths)
+        self.names = NamesDaemon(paths)
         self.has_joined = asyncio.Event()
         self.has_session = asyncio.Event()
         self.trouble = ("", "")
@@ -38,7 +40,7 @@ class NodeDaemons:
 
     @property
     def all(self) -> tuple[Daemon, ...]:
-        return (self.runtime, self.worker, self.manager)
+        return (self.runtime, self.worker, self.manager, self.names)
 
     def start(self, record: NodeRecord) -> None:
         """Start what a node with this record runs."""
@@ -88,8 +90,9 @@ class NodeDaemons:
             raise Locked(LOCKED)
 
     async def stop(self) -> None:
-        """End the daemons; containers go on under what holds them."""
-        await asyncio.gather(*(daemon.stop() for daemon in self.all))
+        """End the daemons; containers go on under what holds them, and their name server with them."""
+        await asyncio.gather(self.runtime.stop(), self.worker.stop(), self.manager.stop())
+        await self.names.leave_running()
 
     async def leave_cluster(self) -> None:
         """End the daemons that belong to a cluster. Images can be pulled and listed without one."""

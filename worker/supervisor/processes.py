@@ -80,7 +80,7 @@ class Process:
             return _reap(self.pid)
         try:
             if self.is_running:
-                await _readable(descriptor)
+                await readable(descriptor)
         finally:
             os.close(descriptor)
         return _reap(self.pid)
@@ -94,7 +94,7 @@ def _reap(pid: int) -> int | None:
     return os.waitstatus_to_exitcode(status) if reaped else None
 
 
-async def _readable(descriptor: int) -> None:
+async def readable(descriptor: int) -> None:
     loop = asyncio.get_running_loop()
     ready: asyncio.Future[None] = loop.create_future()
 

@@ -89,6 +89,11 @@ class Session:
 
 
 @dataclass(frozen=True)
+class Names:
+    """The worker has come to need the name server, or needs it no longer."""
+
+
+@dataclass(frozen=True)
 class Trouble:
     """What keeps the worker from the managers; no message when nothing does any more."""
 
@@ -120,7 +125,7 @@ class SetRole:
 
 Request = (
     Status | Init | Restore | Join | ForceNewCluster | Readdress | Leave | Unlock | EndTasks | Joined | Session
-    | Trouble | UnlockKeys | Managers | SetRole
+    | Names | Trouble | UnlockKeys | Managers | SetRole
 )  # fmt: skip
 
 
@@ -149,6 +154,8 @@ def read(said: Said) -> Request:
             return Joined()
         case "session":
             return Session()
+        case "names":
+            return Names()
         case "trouble":
             return Trouble(str(said.get("message") or ""), str(said.get("remedy") or ""))
         case "unlock-keys":

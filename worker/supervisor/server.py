@@ -103,6 +103,8 @@ class SupervisorServer:
                 return await membership.joined()
             case requests.Session():
                 return await membership.session()
+            case requests.Names():
+                return await membership.names()
             case requests.Trouble():
                 return await membership.trouble(request)
             case requests.UnlockKeys():

@@ -1,0 +1,133 @@
+"""A node with names and nothing else: namespaces for the machine, its overlay and two containers, and a pyswarmd that
+has no daemon but `pyswarm-names`.
+
+    python -m lib.names_node ROOT
+
+is that pyswarmd; it prints a line when it listens. The machine's namespace has its loopback alone.
+"""
+
+import asyncio
+import json
+import select
+import signal
+import socket
+import subprocess
+import sys
+import time
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+from pyswarm.proto import log as logging
+from pyswarm.proto.paths import NodePaths
+from pyswarm.proto.timeouts import repair_timeouts
+from pyswarm.worker.network import namespaces
+from pyswarm.worker.network.data_path import NAME_SERVER
+from pyswarm.worker.supervisor.membership import Membership
+from pyswarm.worker.supervisor.processes import Process
+from pyswarm.worker.supervisor.server import SupervisorServer
+
+GATEWAY = "10.0.0.1"
+CONTAINERS = {"a": "10.0.0.5", "b": "10.0.0.6"}
+PATIENCE_SECONDS = 30.0
+
+
+class NamesNode:
+    def __init__(self, root: Path) -> None:
+        self.paths = NodePaths(root)
+        self.machine = self.paths.run / "machine"
+        self.containers = {name: self.paths.run / "netns" / name for name in CONTAINERS}
+        self._supervisor: subprocess.Popen[bytes] | None = None
+
+    def build(self) -> None:
+        overlay = self.paths.overlay_namespace
+        for path in (self.machine, overlay, *self.containers.values()):
+            namespaces.furnish(path, lambda: None)
+        _ip(self.machine, "link set lo up")
+        outer = ["link set lo up", f"address add {NAME_SERVER}/32 dev lo"]
+        for name, address in CONTAINERS.items():
+            outer += [
+                f"link add to-{name} up type veth peer name eth0 netns {self.containers[name]}",
+                f"address add {GATEWAY}/32 dev to-{name}",
+                f"route add {address}/32 dev to-{name}",
+            ]
+        _ip(overlay, *outer)
+        for name, address in CONTAINERS.items():
+            inner = ["link set lo up", "link set eth0 up", f"address add {address}/20 dev eth0"]
+            _ip(self.containers[name], *inner, f"route add default via {GATEWAY}")
+
+    def take_down(self) -> None:
+        self.end_supervisor(signal.SIGKILL)
+        if (server := self.server()) is not None:
+            server.signal(signal.SIGKILL)
+        for path in (self.machine, self.paths.overlay_namespace, *self.containers.values()):
+            namespaces.remove(path)
+
+    def start_supervisor(self) -> None:
+        command = [sys.executable, "-m", "lib.names_node", str(self.paths.root)]
+        tests = Path(__file__).parent.parent
+        started = namespaces.within(self.machine, lambda: subprocess.Popen(command, cwd=tests, stdout=subprocess.PIPE))
+        self._supervisor = started
+        assert started.stdout is not None
+        assert select.select([started.stdout], [], [], PATIENCE_SECONDS)[0]
+        assert started.stdout.readline()
+
+    def end_supervisor(self, number: signal.Signals) -> None:
+        supervisor, self._supervisor = self._supervisor, None
+        if supervisor is not None:
+            supervisor.send_signal(number)
+            supervisor.communicate(timeout=PATIENCE_SECONDS)
+
+    def status(self) -> dict[str, Any]:
+        with socket.socket(socket.AF_UNIX) as caller:
+            caller.connect(str(self.paths.supervisor_socket))
+            caller.sendall(b'{"op": "status"}\n')
+            answer: dict[str, Any] = json.loads(caller.recv(65536))
+        return answer
+
+    def server(self) -> Process | None:
+        return Process.with_arguments(["-m", "pyswarm.worker.names.main", "--root", str(self.paths.root)])
+
+    def kill_server(self) -> None:
+        server = self.server()
+        assert server is not None
+        server.signal(signal.SIGKILL)
+        until(lambda: not server.is_running)
+
+    def socket_in(self, where: str, kind: int = socket.SOCK_DGRAM) -> socket.socket:
+        """Return a socket of a container, or of the "machine"."""
+        made = namespaces.within(self.containers.get(where, self.machine), lambda: socket.socket(type=kind))
+        made.settimeout(PATIENCE_SECONDS)
+        return made
+
+
+def until(is_so: Callable[[], bool]) -> None:
+    deadline = time.monotonic() + PATIENCE_SECONDS
+    while not is_so():
+        assert time.monotonic() < deadline
+        time.sleep(0.002)
+
+
+def _ip(namespace: Path, *commands: str) -> None:
+    script = "\n".join(commands).encode()
+    namespaces.within(namespace, lambda: subprocess.run(["ip", "-batch", "-"], input=script, check=True))
+
+
+async def _supervise(paths: NodePaths) -> None:
+    told = asyncio.Event()
+    asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, told.set)
+    membership = Membership(paths)
+    vars(membership.daemons.runtime)["start"] = lambda: None
+    server = SupervisorServer(paths.supervisor_socket, membership)
+    await membership.resume()
+    await server.start()
+    print("listening", flush=True)
+    await told.wait()
+    await server.close()
+    await membership.daemons.stop()
+
+
+if __name__ == "__main__":
+    logging.configure(component="pyswarmd")
+    repair_timeouts()
+    asyncio.run(_supervise(NodePaths(Path(sys.argv[1]))))

@@ -1,0 +1,126 @@
+"""Decide what a container is told about a name of its networks (pure).
+
+A name means the first of these that there is: a service of the asker's own stack; any other service; a container; one
+of those with a network's name behind it. Of several networks that have it, the first counts. What is none of these is
+not ours, and is passed on by the server.
+"""
+
+from collections.abc import Sequence
+from typing import NamedTuple
+
+from pyswarm.worker.names import wire
+from pyswarm.worker.names.zone import Asker, Network, Service
+
+_TASKS = b"tasks."
+_REVERSE4, _REVERSE6 = b".in-addr.arpa", b".ip6.arpa"
+_SERVICE_PROTOCOLS = (b"_tcp", b"_udp", b"_sctp")
+
+
+class Answer(NamedTuple):
+    """The values of the records, all of one kind and length, in no order."""
+
+    code: int = wire.NOERROR
+    kind: int = wire.A
+    values: Sequence[bytes] = ()
+
+
+EMPTY = Answer()
+"""The name is there, and has nothing of that kind. "No such name" would end some resolvers' search for the others."""
+
+
+class _Found(NamedTuple):
+    network: Network
+    addresses: list[bytes]
+
+
+def decide(asker: Asker, name: bytes, kind: int) -> Answer | None:
+    """Return the answer, None when the name is not ours."""
+    found = _look_up(asker, name)
+    if found is None:
+        if name.endswith((_REVERSE4, _REVERSE6)):
+            return _backwards(asker, name, kind)
+        return EMPTY if name.startswith(b"_") and _is_port_of_ours(asker, name) else None
+    if kind in (wire.A, wire.ANY):
+        return Answer(wire.NOERROR, wire.A, found.addresses)
+    if kind == wire.AAAA and (step := found.network.to_twin) is not None:
+        return Answer(wire.NOERROR, kind, [(int.from_bytes(each) + step).to_bytes(16) for each in found.addresses])
+    return EMPTY
+
+
+def searched_for(asker: Asker, name: bytes, domains: Sequence[bytes]) -> bytes:
+    """Return the name of ours of which a resolver makes `name` by one of its search domains, or nothing."""
+    stems = (name[: -len(domain) - 1] for domain in domains if name.endswith(b"." + domain))
+    return next((stem for stem in stems if _look_up(asker, stem) is not None), b"")
+
+
+def _look_up(asker: Asker, name: bytes) -> _Found | None:
+    if found := _on(asker.networks, name, asker.stack):
+        return found
+    for network in asker.networks:
+        if name.endswith(network.suffix) and (found := _on((network,), name[: -len(network.suffix)], asker.stack)):
+            return found
+    return None
+
+
+def _on(networks: Sequence[Network], name: bytes, stack: str) -> _Found | None:
+    if named := _services(networks, name, stack):
+        network, services = named
+        addresses = [service.virtual_address for service in services if service.virtual_address]
+        return _Found(network, addresses + _tasks(network, [each for each in services if not each.virtual_address]))
+    if name.startswith(_TASKS) and (named := _services(networks, name[len(_TASKS) :], stack)):
+        return _Found(named[0], _tasks(*named))
+    others = None
+    for network in networks:
+        if endpoints := network.endpoints_named.get(name):
+            if own := [each.address for each in endpoints if network.stack_of(each) == stack]:
+                return _Found(network, own)
+            others = others or _Found(network, [each.address for each in endpoints])
+    return others
+
+
+def _services(networks: Sequence[Network], name: bytes, stack: str) -> tuple[Network, list[Service]] | None:
+    others = None
+    for network in networks:
+        if services := network.services_named.get(name):
+            if own := [service for service in services if service.stack == stack]:
+                return network, own
+            others = others or (network, services)
+    return others
+
+
+def _tasks(network: Network, services: Sequence[Service]) -> list[bytes]:
+    addresses: list[bytes] = []
+    for service in services:
+        addresses += network.serving.get(service.id, ())
+    return addresses
+
+
+def _is_port_of_ours(asker: Asker, name: bytes) -> bool:
+    """Whether it is `_port._protocol.NAME` (RFC 2782). Ports have no names here, and nobody else need be asked."""
+    labels = name.split(b".", 2)
+    return len(labels) == 3 and labels[1] in _SERVICE_PROTOCOLS and _look_up(asker, labels[2]) is not None
+
+
+def _backwards(asker: Asker, name: bytes, kind: int) -> Answer | None:
+    """Return who has an address of the asker's networks: a container, or the service that it stands for."""
+    asked = _address_in(name)
+    for network in asker.networks if asked else ():
+        if address := network.within(asked):
+            owner = network.endpoints.get(address) or network.service_at.get(address)
+            if owner is None:
+                return Answer(wire.NXDOMAIN)
+            # A name may be too long for a message.
+            fitting = filter(None, (wire.encoded_name(each + network.suffix) for each in owner.names))
+            first = next(fitting, b"") if kind in (wire.PTR, wire.ANY) else b""
+            return Answer(wire.NOERROR, wire.PTR, [first]) if first else EMPTY
+    return None
+
+
+def _address_in(name: bytes) -> bytes:
+    """Return the address that a name under `in-addr.arpa` or `ip6.arpa` is of, or nothing."""
+    labels = name.split(b".")[-3::-1]
+    if name.endswith(_REVERSE4):
+        is_address = len(labels) == 4 and all(label.isdigit() and int(label) < 256 for label in labels)
+        return bytes(map(int, labels)) if is_address else b""
+    is_address = len(labels) == 32 and all(len(label) == 1 and label in b"0123456789abcdef" for label in labels)
+    return bytes.fromhex(b"".join(labels).decode()) if is_address else b""

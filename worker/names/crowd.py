@@ -1,0 +1,67 @@
+"""Keep a container that sends faster than can be answered from filling the socket in which everybody's questions wait.
+
+The kernel drops anybody's when that is full. So from when it is crowded until it is empty again, the kernel is told to
+drop those of the busiest askers (socket(7), SO_ATTACH_FILTER). Who awaits its answers never crowds it.
+"""
+
+import array
+import socket
+import struct
+from collections.abc import Iterable
+
+CROWDED = 1 / 8
+"""Of the socket's room: some thousand questions, which take a tenth of a second at most to answer."""
+MUTED_MAX = 256
+COUNTED_MAX = 1_024
+"""Then the counts are halved, so that who begins to flood later is soon among the busiest."""
+
+_SO_ATTACH_FILTER, _SO_MEMINFO = 26, 55
+"""asm-generic/socket.h."""
+_MEMORY = struct.Struct("=II")
+"""Bytes that wait in a socket, and that may (linux/sock_diag.h)."""
+
+_STEP = struct.Struct("=HBBI")
+_LOAD, _IF_EQUAL, _RETURN = 0x20, 0x15, 0x06
+_SOURCE = (-0x100000 + 12) & 0xFFFFFFFF
+"""linux/filter.h: where the IP header is, and the sender's address in that."""
+
+
+class Crowd:
+    def __init__(self, datagrams: socket.socket) -> None:
+        self._socket = datagrams
+        self._read: dict[str, int] = {}
+        self._muted: list[str] = []
+        self._filter(())  # the server before may have been killed in a crowd
+
+    def count(self, source: str) -> None:
+        self._read[source] = self._read.get(source, 0) + 1
+
+    def goes_on(self) -> None:
+        """Many questions were read, and more wait."""
+        waiting, room = _MEMORY.unpack(self._socket.getsockopt(socket.SOL_SOCKET, _SO_MEMINFO, _MEMORY.size))
+        if waiting > room * CROWDED:
+            most = max(self._read.values())
+            self._mute([source for source, count in self._read.items() if count * 2 >= most][:MUTED_MAX])
+        if sum(self._read.values()) > COUNTED_MAX:
+            self._read = {source: count // 2 for source, count in self._read.items() if count > 1}
+
+    def is_over(self) -> None:
+        """The socket is empty."""
+        self._read.clear()
+        if self._muted:
+            self._mute([])
+
+    def _mute(self, sources: list[str]) -> None:
+        if sources != self._muted:
+            self._filter(sources)
+            self._muted = sources
+
+    def _filter(self, sources: Iterable[str]) -> None:
+        steps = [_STEP.pack(_LOAD, 0, 0, _SOURCE)]
+        for source in sources:
+            address = int.from_bytes(socket.inet_aton(source))
+            steps += (_STEP.pack(_IF_EQUAL, 0, 1, address), _STEP.pack(_RETURN, 0, 0, 0))
+        steps.append(_STEP.pack(_RETURN, 0, 0, 0xFFFFFFFF))
+        program = array.array("B", b"".join(steps))
+        where = struct.pack("HP", len(steps), program.buffer_info()[0])
+        self._socket.setsockopt(socket.SOL_SOCKET, _SO_ATTACH_FILTER, where)

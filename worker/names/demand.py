@@ -1,0 +1,61 @@
+"""Tell pyswarmd that `pyswarm-names` is needed, or no longer. It goes by the file of names: this only has it look."""
+
+import asyncio
+import socket
+
+from pyswarm.proto.errors import Unavailable
+from pyswarm.proto.paths import NodePaths
+from pyswarm.proto.supervisor_client import tell_supervisor
+
+START_SECONDS = 15.0
+"""Longer than it takes to restart pyswarmd."""
+AGAIN_SECONDS = 0.25
+WITHDRAW_SECONDS = 2.0
+
+_LOOK = {"op": "names"}
+
+
+class Demand:
+    def __init__(self, paths: NodePaths) -> None:
+        self._paths = paths
+        self._served = 0
+        """The overlay namespace in which the server listens, by its inode."""
+        self._one_at_a_time = asyncio.Lock()
+
+    async def make(self) -> None:
+        """Return once questions wait for the server or are answered. Raises Unavailable."""
+        try:
+            async with asyncio.timeout(START_SECONDS), self._one_at_a_time:
+                namespace = self._paths.overlay_namespace.stat().st_ino
+                while self._served != namespace:
+                    if await self._is_started():
+                        self._served = namespace
+                    else:
+                        await asyncio.sleep(AGAIN_SECONDS)
+        except TimeoutError as error:
+            raise Unavailable(
+                "pyswarmd does not answer, and nobody else starts the containers' name server",
+                remedy="Start it: `systemctl start pyswarmd`.",
+            ) from error
+
+    async def withdraw(self) -> None:
+        """A pyswarmd that does not hear it looks by itself when it starts."""
+        async with self._one_at_a_time:
+            self._served = 0
+            await tell_supervisor(self._paths.supervisor_socket, _LOOK, seconds=WITHDRAW_SECONDS)
+
+    async def _is_started(self) -> bool:
+        answer = await tell_supervisor(self._paths.supervisor_socket, _LOOK)
+        if answer is None:
+            return self._runs_by_itself()
+        if not answer["ok"]:
+            raise Unavailable(
+                f"the containers' name server is not started: {answer.get('message')}",
+                remedy=f"See {self._paths.logs}/, and restart pyswarmd: containers go on meanwhile.",
+            )
+        return True
+
+    def _runs_by_itself(self) -> bool:
+        with socket.socket(socket.AF_UNIX) as caller:
+            caller.setblocking(False)
+            return caller.connect_ex(str(self._paths.names_socket)) == 0

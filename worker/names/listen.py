@@ -1,0 +1,62 @@
+"""Make the sockets of `pyswarm-names` and send them over the standard input, which is a unix socket.
+
+    python -m pyswarm.worker.names.listen ROOT
+
+A one-shot of pyswarmd, which cannot enter the overlay namespace itself.
+"""
+
+import os
+import socket
+import sys
+from pathlib import Path
+
+from pyswarm.proto.paths import NodePaths
+from pyswarm.worker.network import namespaces
+from pyswarm.worker.network.data_path import NAME_SERVER
+from pyswarm.worker.supervisor.names_sockets import NamesSockets
+
+WAITING_BYTES = 4 << 20
+"""Room for some ten thousand questions, as the kernel counts them: they wait here while the server is restarted."""
+WAITING_CONNECTIONS = 1_024
+
+_IP_FREEBIND, _SO_RCVBUFFORCE = 15, 33
+"""linux/in.h, asm-generic/socket.h."""
+
+
+def listen(paths: NodePaths) -> NamesSockets:
+    """Raises OSError."""
+    datagrams, listener = namespaces.within(paths.overlay_namespace, _at_port_53)
+    door = socket.socket(socket.AF_UNIX)
+    os.fchmod(door.fileno(), 0o600)  # the file gets the socket's mode
+    paths.names_socket.unlink(missing_ok=True)
+    door.bind(str(paths.names_socket))
+    door.listen()
+    return NamesSockets(datagrams, listener, door)
+
+
+def _at_port_53() -> tuple[socket.socket, socket.socket]:
+    datagrams, listener = socket.socket(type=socket.SOCK_DGRAM), socket.socket()
+    try:
+        datagrams.setsockopt(socket.SOL_SOCKET, _SO_RCVBUFFORCE, WAITING_BYTES)
+    except PermissionError:
+        # In a user namespace: as much as the machine allows everybody.
+        datagrams.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, WAITING_BYTES)
+    listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, True)
+    for each in (datagrams, listener):
+        # The worker may still be furnishing the namespace.
+        each.setsockopt(socket.IPPROTO_IP, _IP_FREEBIND, True)
+        each.bind((NAME_SERVER, 53))
+    listener.listen(WAITING_CONNECTIONS)
+    return datagrams, listener
+
+
+def main() -> None:
+    try:
+        with socket.socket(fileno=sys.stdin.fileno()) as asker:
+            listen(NodePaths(Path(sys.argv[1]))).send(asker)
+    except OSError as error:
+        sys.exit(str(error))
+
+
+if __name__ == "__main__":
+    main()

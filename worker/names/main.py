@@ -1,0 +1,78 @@
+"""`pyswarm-names`, the name server of a node's containers. Standard library only: it is to stay small.
+
+    python -m pyswarm.worker.names.main --root ROOT
+
+pyswarmd starts it, and hands it its sockets over the standard input (supervisor/names_sockets.py). SIGTERM ends it.
+"""
+
+import sys
+
+if __name__ == "__main__":
+    # asyncio does without, and OpenSSL would be a fifth of this process.
+    sys.modules["ssl"] = None  # type: ignore[assignment]
+
+import asyncio
+import resource
+import signal
+import socket
+from pathlib import Path
+
+from pyswarm.proto import log as logging
+from pyswarm.proto.paths import NodePaths
+from pyswarm.proto.timeouts import repair_timeouts
+from pyswarm.worker.names.server import NameServer
+from pyswarm.worker.supervisor.names_sockets import NamesSockets
+
+log = logging.get_logger(__name__)
+
+RESOLVER_FILE = Path("/etc/resolv.conf")
+
+
+async def serve(paths: NodePaths, sockets: NamesSockets) -> None:
+    """Run until SIGTERM or SIGINT."""
+    loop = asyncio.get_running_loop()
+    told = asyncio.Event()
+    for number in (signal.SIGTERM, signal.SIGINT):
+        loop.add_signal_handler(number, told.set)
+    server = NameServer(sockets.datagrams, sockets.listener, names_file=paths.names_file, resolver_file=RESOLVER_FILE)
+    sockets.door.setblocking(False)
+    loop.add_reader(sockets.door.fileno(), _hand_over, sockets)
+    log.info("answering")
+    async with asyncio.TaskGroup() as group:
+        answering = group.create_task(server.run(), name="names")
+        await told.wait()
+        await server.finish()
+        answering.cancel()
+    log.info("stopped")
+
+
+def _hand_over(sockets: NamesSockets) -> None:
+    """Give the sockets to a new pyswarmd, which keeps them for the server after this one."""
+    try:
+        with sockets.door.accept()[0] as caller:
+            sockets.send(caller)
+    except OSError as error:
+        log.debug("who called for the sockets has not taken them", reason=error)
+
+
+def main() -> None:
+    """Entry point of `pyswarm-names`."""
+    # Without argparse, which would take another tenth.
+    if len(sys.argv) != 3 or sys.argv[1] != "--root":
+        sys.exit("usage: pyswarm-names --root ROOT\nThe name server of containers: pyswarmd starts it.")
+    paths = NodePaths(Path(sys.argv[2]))
+    try:
+        with socket.socket(fileno=sys.stdin.fileno()) as given:
+            sockets = NamesSockets.receive(given)
+    except OSError as error:
+        sys.exit(f"pyswarm-names: it was given no sockets: {error}\nLeave it to pyswarmd to start it.")
+    logging.configure(component="names")
+    # Each question that is passed on has a socket for each server that is asked.
+    _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
+    repair_timeouts()
+    asyncio.run(serve(paths, sockets))
+
+
+if __name__ == "__main__":
+    main()

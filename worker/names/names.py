@@ -1,0 +1,170 @@
+"""The worker's side of names: tell `pyswarm-names` what the node knows, and lead containers' questions to it.
+
+It answers nothing itself. The server is pyswarmd's, and runs from the first container that is admitted until the node
+has no network any more. The way to it, and the namespace that it listens in, are the overlay's.
+"""
+
+import asyncio
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
+from ipaddress import IPv4Address, ip_address
+from pathlib import Path
+
+from pyswarm.proto.codec.name_servers import OWN_RESOLVER, is_on_loopback
+from pyswarm.proto.errors import FailedPrecondition, InvalidArgument
+from pyswarm.proto.paths import NodePaths
+from pyswarm.worker.names import entries, rules
+from pyswarm.worker.names.demand import Demand
+from pyswarm.worker.names.names_file import Writer, admitted_in
+from pyswarm.worker.names.records import Admitted, Dismissed, Record
+from pyswarm.worker.network import namespaces
+from pyswarm.worker.network.nft import PacketFilter
+from pyswarm.worker.network.views import Changes, Views
+
+
+class Names:
+    """A `views.Follower`. What a method has returned from is what the next question sees."""
+
+    def __init__(self, paths: NodePaths) -> None:
+        self._paths = paths
+        self._demand = Demand(paths)
+        self._thread = ThreadPoolExecutor(max_workers=1, thread_name_prefix="names")
+        # The rest is the thread's.
+        self._views: Views | None = None
+        self._admitted = admitted_in(paths.names_file)
+        self._file = Writer(paths.names_file, self._everything)
+        self._limited = 0
+        """The overlay namespace in which floods are limited, by its inode."""
+
+    async def converge(self, views: Views) -> None:
+        had_file = self._paths.names_file.exists()
+        await self._run(lambda: self._begin(views))
+        if had_file and not views.networks:
+            await self._demand.withdraw()
+
+    async def follow(self, views: Views, changes: Changes) -> None:
+        if not changes.networks:
+            return
+        await self._run(lambda: self._follow(views, changes))
+        if not views.networks:
+            await self._demand.withdraw()
+
+    async def admit(
+        self,
+        container_id: str,
+        namespace: Path,
+        *,
+        address: str,
+        dns_servers: Sequence[str],
+        dns_search: Sequence[str] = (),
+        redirects: Sequence[str] | None = None,
+    ) -> None:
+        """Have a container's questions be answered; may be repeated, also with another address.
+
+        They come from `address`, which is on the link that leads to the server. `dns_servers` and `dns_search` are what
+        the container was to have instead of the machine's. `redirects` are the servers in the resolv.conf of one that
+        began without a network; None leaves them as they were.
+
+        Raises InvalidArgument, FailedPrecondition, OSError, and Unavailable when pyswarmd does not start the server.
+        """
+        # Passed on to that one, a question would come back here.
+        servers = tuple(each for each in map(_checked, dns_servers) if each != OWN_RESOLVER)
+        admitted = Admitted(container_id, _checked(address), str(namespace), servers, tuple(dns_search))
+        redirected = redirects and [each for each in map(_checked, redirects) if _can_be_redirected(each)]
+        await self._run(lambda: self._admit(admitted, redirected))
+        await self._demand.make()
+
+    async def dismiss(self, container_id: str) -> None:
+        """Forget a container. One that began without a network asks its own servers again."""
+        await self._run(lambda: self._dismiss(container_id))
+
+    async def close(self) -> None:
+        """The server goes on."""
+        await self._run(self._file.close)
+        self._thread.shutdown()
+
+    async def remove_everything(self) -> None:
+        had_file = self._paths.names_file.exists()
+        await self._run(self._admitted.clear)
+        await self._run(lambda: self._begin(Views()))
+        if had_file:
+            await self._demand.withdraw()
+
+    async def _run(self, do: Callable[[], None]) -> None:
+        await asyncio.get_running_loop().run_in_executor(self._thread, do)
+
+    # -- in the thread
+
+    def _begin(self, views: Views) -> None:
+        self._views = views
+        self._admitted = {id: each for id, each in self._admitted.items() if Path(each.namespace).exists()}
+        self._file.close()
+        self._write(())
+
+    def _follow(self, views: Views, changes: Changes) -> None:
+        self._views = views
+        self._write(entries.of_changes(changes))
+
+    def _admit(self, admitted: Admitted, redirects: Sequence[str] | None) -> None:
+        if self._views is None or not self._views.networks:
+            raise FailedPrecondition("this node has no network", remedy="Connect the container to one first.")
+        before = self._admitted.get(admitted.container_id)
+        kept = before.redirects if before is not None else ()
+        admitted = admitted._replace(redirects=kept if redirects is None else redirects)
+        address = IPv4Address(admitted.address)
+        table = rules.rewriting(address, [IPv4Address(each) for each in admitted.redirects])
+        # Written first, so that whoever has rules is known. Removing costs the kernel far more than adding does.
+        self._admitted[admitted.container_id] = admitted
+        self._write([admitted])
+        _run_in(Path(admitted.namespace), table if before is None else rules.REMOVAL + table)
+        self._limit_floods()
+
+    def _limit_floods(self) -> None:
+        overlay = self._paths.overlay_namespace
+        if (inode := overlay.stat().st_ino) != self._limited:
+            _run_in(overlay, rules.REMOVAL + rules.limiting())
+            self._limited = inode
+
+    def _dismiss(self, container_id: str) -> None:
+        if (admitted := self._admitted.get(container_id)) is None:
+            return
+        if admitted.redirects and namespaces.is_pinned(Path(admitted.namespace)):
+            _run_in(Path(admitted.namespace), rules.REMOVAL)
+        del self._admitted[container_id]
+        self._write([Dismissed(container_id)])
+
+    def _write(self, changes: Iterable[Record]) -> None:
+        if self._views is None:
+            return  # the server knows more than this worker does yet; `converge` writes all
+        if self._views.networks:
+            self._file.append(changes)
+        else:
+            self._file.remove()
+
+    def _everything(self) -> Iterator[Record]:
+        assert self._views is not None, "nothing is written before `converge`"
+        yield from entries.of_views(self._views)
+        yield from self._admitted.values()
+
+
+def _checked(address: str) -> str:
+    try:
+        return str(ip_address(address))
+    except ValueError as error:
+        raise InvalidArgument(
+            f"{address!r} is no IP address", remedy="Give a name server by its address, as in --dns 192.0.2.53."
+        ) from error
+
+
+def _can_be_redirected(server: str) -> bool:
+    """A server on the container's loopback is its own, and the way to ours is IPv4."""
+    return ":" not in server and not is_on_loopback(server)
+
+
+def _run_in(namespace: Path, script: str) -> None:
+    def run() -> None:
+        with closing(PacketFilter()) as packet_filter:
+            packet_filter.run(script)
+
+    namespaces.within(namespace, run)

@@ -1,0 +1,150 @@
+"""The file through which the worker tells `pyswarm-names`: all there is, then what has changed (records.py).
+
+The worker appends, and now and then puts a shorter file in its place. The server looks before each question, so the two
+need no other word with each other, and either goes on without the other. Nothing is synced: it lasts until a boot.
+"""
+
+import os
+from collections.abc import Callable, Iterable, Iterator
+from pathlib import Path
+from typing import BinaryIO
+
+from pyswarm.proto.log import get_logger
+from pyswarm.worker.names import records
+from pyswarm.worker.names.records import Header, Record
+from pyswarm.worker.names.zone import Zone
+
+log = get_logger(__name__)
+
+SLACK_BYTES = 64 * 1024
+"""By how much what was appended may exceed what the file began with."""
+
+
+class Writer:
+    """`everything` returns the records that say all there is now."""
+
+    def __init__(self, path: Path, everything: Callable[[], Iterable[Record]]) -> None:
+        self._path = path
+        self._everything = everything
+        self._file: BinaryIO | None = None
+        self._id = ""
+        self._room_bytes = 0
+
+    def append(self, changes: Iterable[Record]) -> None:
+        """Write what has changed in `everything`. Raises OSError; the next call makes up for it."""
+        if self._file is None or not os.fstat(self._file.fileno()).st_nlink:
+            self.replace()
+            return
+        lines = records.to_lines(changes)
+        file, self._file = self._file, None
+        try:
+            file.write(lines)
+            file.flush()
+        except OSError:
+            file.close()  # it may end within a line
+            raise
+        self._file = file
+        self._room_bytes -= len(lines)
+        if self._room_bytes < 0:
+            self.replace(continues=self._id)
+
+    def replace(self, *, continues: str = "") -> None:
+        self.close()
+        lines = records.to_lines(self._everything())
+        self._id, self._room_bytes = os.urandom(8).hex(), len(lines) + SLACK_BYTES
+        self._path.parent.mkdir(parents=True, exist_ok=True)
+        aside = self._path.with_suffix(".new")
+        try:
+            with open(aside, "wb", opener=lambda path, flags: os.open(path, flags, 0o600)) as file:
+                file.write(records.to_lines([Header(records.VERSION, self._id, continues, len(lines))]) + lines)
+            aside.rename(self._path)
+        finally:
+            aside.unlink(missing_ok=True)
+        self._file = self._path.open("ab")
+
+    def remove(self) -> None:
+        self.close()
+        self._path.with_suffix(".new").unlink(missing_ok=True)
+        self._path.unlink(missing_ok=True)
+
+    def close(self) -> None:
+        file, self._file = self._file, None
+        if file is not None:
+            file.close()
+
+
+class Reader:
+    def __init__(self, path: Path) -> None:
+        self._path = path
+        self._file: BinaryIO | None = None
+        self._id = ""
+        self._read_bytes = 0
+        self._zone = Zone()
+
+    def zone(self) -> Zone:
+        """Return what the file says now: by one system call where that is what it said before."""
+        if self._file is not None:
+            found = os.fstat(self._file.fileno())
+            if found.st_size != self._read_bytes:
+                self._read_on(self._file)
+            if found.st_nlink:
+                return self._zone
+        self._open()
+        return self._zone
+
+    def close(self) -> None:
+        file, self._file = self._file, None
+        if file is not None:
+            file.close()
+
+    def _open(self) -> None:
+        self.close()
+        try:
+            self._file = self._path.open("rb")
+        except FileNotFoundError:
+            self._id, self._zone = "", Zone()
+            return
+        header = next(_records(self._file), None)
+        if not isinstance(header, Header) or header.version != records.VERSION:
+            log.error("the file of names is damaged or of another version; restart pyswarmd", file=self._path)
+            self._id, self._read_bytes = "", self._file.seek(0, os.SEEK_END)
+            return
+        if self._id and header.continues == self._id:
+            self._file.seek(header.whole_bytes, os.SEEK_CUR)
+        else:
+            self._zone = Zone()
+        self._id = header.id
+        self._read_on(self._file)
+
+    def _read_on(self, file: BinaryIO) -> None:
+        for record in _records(file) if self._id else ():
+            try:
+                self._zone.take(record)
+            except (ValueError, KeyError, TypeError, AttributeError) as error:
+                log.warning("a record of names makes no sense", record=record, reason=repr(error))
+        self._read_bytes = file.tell()
+
+
+def admitted_in(path: Path) -> dict[str, records.Admitted]:
+    """Return the containers that a worker before has admitted, by id."""
+    found: dict[str, records.Admitted] = {}
+    if path.exists():
+        with path.open("rb") as file:
+            for record in _records(file):
+                if isinstance(record, records.Admitted):
+                    found[record.container_id] = record
+                elif isinstance(record, records.Dismissed):
+                    found.pop(record.container_id, None)
+    return found
+
+
+def _records(file: BinaryIO) -> Iterator[Record]:
+    """Yield the records from where the file stands, and leave it before a line that is still being written."""
+    while line := file.readline():
+        if not line.endswith(b"\n"):
+            file.seek(-len(line), os.SEEK_CUR)
+            return
+        try:
+            yield records.from_line(line)
+        except ValueError as error:
+            log.warning("a line of the file of names is passed over", reason=error)

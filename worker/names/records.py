@@ -1,0 +1,93 @@
+"""What the worker tells `pyswarm-names`, and how it is written in their file (pure; docs/reference/seams.md).
+
+One record a line, as a JSON array that begins with its kind. A record replaces the one before of the same thing.
+Members may be added at the end: a reader leaves alone what it does not know.
+"""
+
+import json
+from collections.abc import Iterable, Sequence
+from typing import Any, Final, NamedTuple
+
+VERSION: Final = 1
+
+
+class Header(NamedTuple):
+    """The first line. The `whole_bytes` behind it say all that the file with the id `continues` said at its end."""
+
+    version: int
+    id: str
+    continues: str
+    whole_bytes: int
+
+
+class Network(NamedTuple):
+    id: str
+    name: str
+    subnet: str
+    subnet6: str = ""
+    is_internal: bool = False
+
+
+class Service(NamedTuple):
+    network_id: str
+    id: str
+    name: str
+    stack: str = ""
+    aliases: Sequence[str] = ()
+    virtual_address: str = ""
+
+
+class Endpoint(NamedTuple):
+    network_id: str
+    address: str
+    container_id: str
+    name: str
+    aliases: Sequence[str] = ()
+    service_id: str = ""
+    is_serving: bool = False
+
+
+class Admitted(NamedTuple):
+    """A container of this node, whose questions come from `address`. `redirects` are of the worker's concern alone."""
+
+    container_id: str
+    address: str
+    namespace: str = ""
+    dns_servers: Sequence[str] = ()
+    dns_search: Sequence[str] = ()
+    redirects: Sequence[str] = ()
+
+
+class Gone(NamedTuple):
+    """A network with all that it holds, or one service or endpoint of it."""
+
+    network_id: str
+    service_id: str = ""
+    address: str = ""
+
+
+class Dismissed(NamedTuple):
+    container_id: str
+
+
+Record = Header | Network | Service | Endpoint | Admitted | Gone | Dismissed
+
+_KINDS: Final[dict[str, Any]] = {
+    kind.__name__.lower(): kind for kind in (Header, Network, Service, Endpoint, Admitted, Gone, Dismissed)
+}
+_encode = json.JSONEncoder(separators=(",", ":")).encode
+
+
+def to_lines(records: Iterable[Record]) -> bytes:
+    return "".join([f"{_encode([type(record).__name__.lower(), *record])}\n" for record in records]).encode()
+
+
+def from_line(line: bytes) -> Record:
+    """Return the record. Raises ValueError."""
+    try:
+        name, *members = json.loads(line)
+        kind = _KINDS[name]
+        record: Record = kind(*members[: len(kind._fields)])
+    except (KeyError, TypeError) as error:
+        raise ValueError(f"no record: {line[:80]!r}") from error
+    return record

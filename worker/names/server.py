@@ -1,0 +1,206 @@
+"""Answer containers' questions on one UDP and one TCP socket, which pyswarmd keeps open beyond this process.
+
+What is ours is answered as it is read (answers.py); the rest is passed on by a task of its own (upstream.py).
+"""
+
+import asyncio
+import random
+import socket
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+
+from pyswarm.proto.log import get_logger
+from pyswarm.worker.names import answers, upstream, wire
+from pyswarm.worker.names.crowd import Crowd
+from pyswarm.worker.names.names_file import Reader
+from pyswarm.worker.names.shares import Places
+from pyswarm.worker.names.upstream import MachinesResolver, Patience, Server
+from pyswarm.worker.names.zone import Asker, small
+
+log = get_logger(__name__)
+
+QUESTION_BYTES = 4_096
+AT_A_TIME = 32
+"""Datagrams that are read before connections and replies have their turn."""
+IDLE_SECONDS = 10.0
+CATCH_UP_SECONDS = 5.0
+"""How often the file is read while nobody asks, so that the next question does not have to wait for that."""
+FINISH_SECONDS = 0.5
+ACCEPT_AGAIN_SECONDS = 0.1
+
+USUAL = Patience(0.3, 4.0, wire.SERVFAIL)
+"""Resolvers give up after five seconds."""
+WITHOUT_DOT = Patience(0.3, 2.0, wire.SERVFAIL)
+"""Most likely a service that is not there yet."""
+ON_THE_WAY = Patience(0.0, 0.25, wire.NXDOMAIN)
+"""A name of ours with a search domain behind it. A machine of that name may exist, and the domain's server is near;
+more likely a resolver tries it first, and comes to ours when it hears that there is none."""
+SEARCH_SECONDS = 1.0
+"""For so long after an empty answer, the same question with a search domain is taken for the resolver's next try."""
+EMPTY_ANSWERS_KEPT = 1_024
+
+Later = Callable[[], Awaitable[bytes]]
+
+
+class NameServer:
+    def __init__(
+        self, datagrams: socket.socket, listener: socket.socket, *, names_file: Path, resolver_file: Path
+    ) -> None:
+        self._datagrams, self._listener = datagrams, listener
+        self._file = Reader(names_file)
+        self._machine = MachinesResolver(resolver_file)
+        self._crowd = Crowd(datagrams)
+        self._passed_on = Places(each=256, total=1_024)
+        self._connections = Places(each=64, total=512)
+        self._answered_empty: dict[tuple[str, bytes, int], float] = {}
+        self._none_passed_on = asyncio.Event()
+        self._none_passed_on.set()
+        self._loop = asyncio.get_running_loop()
+
+    async def run(self) -> None:
+        """Answer until cancelled."""
+        for each in (self._datagrams, self._listener):
+            each.setblocking(False)
+        try:
+            async with asyncio.TaskGroup() as group:
+                self._loop.add_reader(self._datagrams.fileno(), self._read_datagrams, group)
+                try:
+                    group.create_task(self._accept(group), name="accept")
+                    while True:
+                        self._file.zone()
+                        await asyncio.sleep(CATCH_UP_SECONDS)
+                finally:
+                    self._loop.remove_reader(self._datagrams.fileno())
+        finally:
+            self._file.close()
+
+    async def finish(self) -> None:
+        """Leave further datagrams to the next server, and give those that were passed on a moment."""
+        self._loop.remove_reader(self._datagrams.fileno())
+        with suppress(TimeoutError):
+            async with asyncio.timeout(FINISH_SECONDS):
+                await self._none_passed_on.wait()
+
+    def _read_datagrams(self, group: asyncio.TaskGroup) -> None:
+        for _ in range(AT_A_TIME):
+            try:
+                # It stays in the socket until it is answered: the next server finds it there if this one is killed.
+                message, sender = self._datagrams.recvfrom(QUESTION_BYTES, socket.MSG_PEEK)
+            except BlockingIOError:
+                self._crowd.is_over()
+                return
+            try:
+                self._crowd.count(sender[0])
+                reply = self._reply(message, sender[0], is_stream=False)
+                if isinstance(reply, bytes):
+                    self._send(reply, sender)
+                else:
+                    group.create_task(self._send_later(reply, sender))
+            finally:
+                self._datagrams.recv(1)
+        self._crowd.goes_on()
+
+    async def _send_later(self, reply: Later, sender: tuple[str, int]) -> None:
+        self._send(await reply(), sender)
+
+    def _send(self, reply: bytes, sender: tuple[str, int]) -> None:
+        try:
+            if reply:
+                self._datagrams.sendto(reply, sender)
+        except OSError as error:
+            log.debug("an answer cannot be sent", to=sender[0], reason=error)
+
+    async def _accept(self, group: asyncio.TaskGroup) -> None:
+        while True:
+            try:
+                connection, (source, _) = await self._loop.sock_accept(self._listener)
+            except OSError as error:
+                log.warning("a connection cannot be taken", reason=error)
+                await asyncio.sleep(ACCEPT_AGAIN_SECONDS)
+                continue
+            if self._connections.take(source):
+                group.create_task(self._converse(connection, source))
+            else:
+                connection.close()
+            await asyncio.sleep(0)  # a socket that is ready is not waited for: others get their turn here
+
+    async def _converse(self, connection: socket.socket, source: str) -> None:
+        try:
+            connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, True)
+            while True:
+                async with asyncio.timeout(IDLE_SECONDS):
+                    message = await upstream.receive_message(connection, QUESTION_BYTES)
+                if not (reply := self._reply(message, source, is_stream=True)):
+                    return
+                said = reply if isinstance(reply, bytes) else await reply()
+                async with asyncio.timeout(IDLE_SECONDS):
+                    await upstream.send_message(connection, said)
+                await asyncio.sleep(0)  # as in `_accept`
+        except (OSError, EOFError) as error:
+            log.debug("a connection has ended", source=source, reason=repr(error))
+        finally:
+            connection.close()
+            self._connections.give_back(source)
+
+    def _reply(self, message: bytes, source: str, *, is_stream: bool) -> bytes | Later:
+        """Return the reply, or what gets it from others; nothing when the message deserves none."""
+        try:
+            question = wire.read_question(message)
+        except wire.Unanswerable as error:
+            return error.reply
+        asker = self._file.zone().asker(source)
+        if asker is None or not question.is_internet:
+            return wire.answer(question, wire.REFUSED)
+        decided = answers.decide(asker, question.name, question.kind)
+        if decided is None:
+            return self._from_others(asker, source, question, message, is_stream=is_stream)
+        code, kind, values = decided
+        if not values:
+            if len(self._answered_empty) >= EMPTY_ANSWERS_KEPT:
+                self._answered_empty.clear()
+            self._answered_empty[source, question.name, question.kind] = self._loop.time()
+            return wire.answer(question, code)
+        room = wire.room_for(question, len(values[0]), wire.STREAM_BYTES if is_stream else question.datagram_bytes)
+        # Those that fit are sent also when there are more: not every resolver asks again over TCP.
+        chosen = values if len(values) == 1 <= room else random.sample(values, min(room, len(values)))
+        return wire.answer(question, code, kind, chosen, is_truncated=len(values) > room and not is_stream)
+
+    def _from_others(
+        self, asker: Asker, source: str, question: wire.Question, message: bytes, *, is_stream: bool
+    ) -> bytes | Later:
+        self._machine.look()
+        servers = _servers_for(asker, self._machine)
+        if not servers:
+            return wire.answer(question, wire.NXDOMAIN)
+        patience = USUAL if b"." in question.name else WITHOUT_DOT
+        domains = [small(domain) for domain in asker.admitted.dns_search] or self._machine.search
+        if ours := answers.searched_for(asker, question.name, domains):
+            told_at = self._answered_empty.get((source, ours, question.kind))
+            if told_at is not None and self._loop.time() - told_at < SEARCH_SECONDS:
+                return wire.answer(question, wire.NXDOMAIN)
+            patience = ON_THE_WAY
+        if not self._passed_on.take(source):
+            return wire.answer(question, patience.code)
+        self._none_passed_on.clear()
+        return partial(
+            self._pass_on, source, partial(upstream.pass_on, question, message, servers, patience, is_stream=is_stream)
+        )
+
+    async def _pass_on(self, source: str, ask: Later) -> bytes:
+        try:
+            return await ask()
+        finally:
+            self._passed_on.give_back(source)
+            if not self._passed_on.taken:
+                self._none_passed_on.set()
+
+
+def _servers_for(asker: Asker, machine: MachinesResolver) -> list[Server]:
+    """Return whom to ask. A question must not leave the networks of a container that nothing else may leave."""
+    admitted = asker.admitted
+    own = [Server(each, admitted.namespace if asker.has_within(each) else "") for each in admitted.dns_servers]
+    if all(network.is_internal for network in asker.networks):
+        return [server for server in own if server.namespace]
+    return own or [Server(each) for each in machine.servers]

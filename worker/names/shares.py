@@ -1,0 +1,27 @@
+"""Decide how much of the server one container may have, so that no other goes without (pure)."""
+
+from collections import Counter
+
+
+class Places:
+    """Something that is held for a while: `each` for one asker, and a few even when `total` are taken."""
+
+    FEW = 4
+
+    def __init__(self, *, each: int, total: int) -> None:
+        self._each, self._total = each, total
+        self._held: Counter[str] = Counter()
+        self.taken = 0
+
+    def take(self, source: str) -> bool:
+        if self._held[source] >= (self._each if self.taken < self._total else self.FEW):
+            return False
+        self._held[source] += 1
+        self.taken += 1
+        return True
+
+    def give_back(self, source: str) -> None:
+        self.taken -= 1
+        self._held[source] -= 1
+        if not self._held[source]:
+            del self._held[source]

@@ -1,0 +1,165 @@
+"""Read questions and write answers of the domain name system (pure): RFC 1035, and RFC 6891 for EDNS.
+
+Only as much as a server takes that answers with addresses and names, and passes all else on as it came.
+"""
+
+import struct
+from collections.abc import Sequence
+from typing import Final, NamedTuple
+
+A: Final = 1
+PTR: Final = 12
+AAAA: Final = 28
+ANY: Final = 255
+_OPT: Final = 41
+INTERNET: Final = 1
+
+NOERROR: Final = 0
+FORMERR: Final = 1
+SERVFAIL: Final = 2
+NXDOMAIN: Final = 3
+NOTIMP: Final = 4
+REFUSED: Final = 5
+BADVERS: Final = 16
+
+TTL_SECONDS: Final = 5
+"""Tasks come and go, and a question costs next to nothing."""
+
+PLAIN_BYTES: Final = 512
+DATAGRAM_BYTES: Final = 1232
+"""What fits into the smallest packet that IPv6 promises to carry."""
+STREAM_BYTES: Final = 65_535
+
+_NAME_BYTES = 255
+_LABEL_BYTES = 63
+_HEADER = struct.Struct("!2sHHHHH")
+_TYPE_AND_CLASS = struct.Struct("!HH")
+_RECORD = struct.Struct("!HHIH")
+_IS_ANSWER, _OPCODE, _TRUNCATED, _RECURSION_DESIRED, _RECURSION_AVAILABLE = 0x8000, 0x7800, 0x200, 0x100, 0x80
+_AUTHORITATIVE = 0x400
+_ASKED_NAME = b"\xc0\x0c"
+"""A pointer to the name in the question, which begins behind the header."""
+_OWN_OPT_BYTES = 1 + _RECORD.size
+
+
+class Question(NamedTuple):
+    """`name` is in small letters, with dots between its labels. `head` is the message up to the question's end.
+
+    `edns_bytes` is how long a datagram the asker takes, 0 when it does not speak EDNS.
+    """
+
+    name: bytes
+    kind: int
+    is_internet: bool
+    head: bytes
+    edns_bytes: int = 0
+
+    @property
+    def datagram_bytes(self) -> int:
+        return min(self.edns_bytes, DATAGRAM_BYTES) or PLAIN_BYTES
+
+
+class Unanswerable(Exception):
+    """The message is no question that is served. `reply` says so; it is empty where nothing is to be said."""
+
+    def __init__(self, reply: bytes = b"") -> None:
+        super().__init__()
+        self.reply = reply
+
+
+def read_question(message: bytes) -> Question:
+    """Return what a message asks. Raises Unanswerable."""
+    if len(message) < _HEADER.size:
+        raise Unanswerable
+    id, flags, questions, answers, authorities, additional = _HEADER.unpack_from(message)
+    if flags & _IS_ANSWER:
+        raise Unanswerable  # two servers would answer each other for ever
+    code = NOTIMP if flags & _OPCODE else FORMERR
+    if code == FORMERR and questions == 1 and not answers and not authorities:
+        try:
+            return _question_in(message, additional)
+        except (IndexError, ValueError, struct.error):
+            code = FORMERR
+    raise Unanswerable(_HEADER.pack(id, _IS_ANSWER | flags & (_OPCODE | _RECURSION_DESIRED) | code, 0, 0, 0, 0))
+
+
+def _question_in(message: bytes, additional: int) -> Question:
+    labels = []
+    at = _HEADER.size
+    while length := message[at]:
+        # Nothing stands before the question that a pointer could lead to.
+        if length > _LABEL_BYTES or at + length + 2 - _HEADER.size > _NAME_BYTES:
+            raise ValueError("no name")
+        # A dot within a label must not pass for the one between two.
+        labels.append(message[at + 1 : at + 1 + length].replace(b".", b"\\."))
+        at += length + 1
+    kind, group = _TYPE_AND_CLASS.unpack_from(message, at + 1)
+    at += 1 + _TYPE_AND_CLASS.size
+    edns_bytes = version = 0
+    # A signature may follow or stand in its place: that is for whom the question is passed on to.
+    if additional and message[at] == 0:
+        record, size, ttl, length = _RECORD.unpack_from(message, at + 1)
+        if at + _OWN_OPT_BYTES + length > len(message):
+            raise ValueError("cut off")
+        if record == _OPT:
+            edns_bytes, version = max(size, PLAIN_BYTES), ttl >> 16 & 0xFF
+    question = Question(b".".join(labels).lower(), kind, group == INTERNET, message[:at], edns_bytes)
+    if version:
+        raise Unanswerable(answer(question, BADVERS))
+    return question
+
+
+def room_for(question: Question, value_bytes: int, limit_bytes: int) -> int:
+    """Return how many values of this length fit into an answer."""
+    free = limit_bytes - len(question.head) - (_OWN_OPT_BYTES if question.edns_bytes else 0)
+    return free // (len(_ASKED_NAME) + _RECORD.size + value_bytes)
+
+
+def answer(
+    question: Question, code: int = NOERROR, kind: int = A, values: Sequence[bytes] = (), *, is_truncated: bool = False
+) -> bytes:
+    """Return an answer with records of one kind. The question is repeated as it was spelled: askers compare it."""
+    head = question.head
+    flags = _IS_ANSWER | _RECURSION_AVAILABLE | head[2] << 8 & _RECURSION_DESIRED | code & 0xF
+    if is_truncated:
+        flags |= _TRUNCATED
+    if code in (NOERROR, NXDOMAIN):
+        flags |= _AUTHORITATIVE
+    parts = [_HEADER.pack(head[:2], flags, 1, len(values), 0, bool(question.edns_bytes)), head[_HEADER.size :]]
+    for value in values:
+        parts += (_ASKED_NAME, _RECORD.pack(kind, INTERNET, TTL_SECONDS, len(value)), value)
+    if question.edns_bytes:
+        parts += (b"\0", _RECORD.pack(_OPT, DATAGRAM_BYTES, code >> 4 << 24, 0))
+    return b"".join(parts)
+
+
+def encoded_name(name: bytes) -> bytes:
+    """Return a name as messages have it, nothing when it cannot be one."""
+    labels = name.split(b".")
+    if len(name) + 2 > _NAME_BYTES or not all(0 < len(label) <= _LABEL_BYTES for label in labels):
+        return b""
+    return b"".join(bytes([len(label)]) + label for label in labels) + b"\0"
+
+
+def code_of(reply: bytes) -> int:
+    return reply[3] & 0xF
+
+
+def is_reply_to(question: Question, id: bytes, reply: bytes) -> bool:
+    """Whether `reply` answers the question that was sent with this id. One that refuses need not repeat it."""
+    if len(reply) < _HEADER.size:
+        return False
+    replied_id, flags, questions, *_ = _HEADER.unpack_from(reply)
+    if replied_id != id or not flags & _IS_ANSWER:
+        return False
+    if not questions:
+        return code_of(reply) not in (NOERROR, NXDOMAIN)
+    asked, repeated = question.head[_HEADER.size :], reply[_HEADER.size : len(question.head)]
+    return asked[:-4].lower() == repeated[:-4].lower() and asked[-4:] == repeated[-4:]
+
+
+def passed_back(question: Question, reply: bytes, limit_bytes: int) -> bytes:
+    """Return another server's reply for the asker: under its id, or the word to ask over TCP when it is too long."""
+    if len(reply) > limit_bytes:
+        return answer(question, code_of(reply), is_truncated=True)
+    return question.head[:2] + reply[2:]

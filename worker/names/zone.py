@@ -1,0 +1,212 @@
+"""All that `pyswarm-names` knows, arranged so that a question costs the same however much that is (pure).
+
+Records go in, each at a cost of its own; what a question is answered with is decided in answers.py. Addresses are their
+four bytes, names are in small letters.
+"""
+
+from collections.abc import Sequence
+from ipaddress import IPv4Address, IPv4Network, IPv6Address, ip_address
+from sys import intern
+from typing import NamedTuple, TypeVar
+
+from pyswarm.proto.codec.network_address import twin_of
+from pyswarm.worker.names import records
+
+K = TypeVar("K")
+V = TypeVar("V")
+
+SHORT_ID_LENGTH = 12
+ASKERS_KEPT = 4_096
+
+
+class Service(NamedTuple):
+    id: str
+    stack: str
+    names: tuple[bytes, ...]
+    """Its own first."""
+    virtual_address: bytes
+
+
+class Endpoint(NamedTuple):
+    address: bytes
+    container_id: str
+    service_id: str
+    names: tuple[bytes, ...]
+    """The container's own first."""
+
+
+class Network:
+    def __init__(self, record: records.Network) -> None:
+        self.services: dict[str, Service] = {}
+        self.endpoints: dict[bytes, Endpoint] = {}
+        self.services_named: dict[bytes, list[Service]] = {}
+        self.endpoints_named: dict[bytes, list[Endpoint]] = {}
+        self.service_at: dict[bytes, Service] = {}
+        self.serving: dict[str, set[bytes]] = {}
+        """Addresses by service id."""
+        self.settle(record)
+
+    def settle(self, record: records.Network) -> None:
+        subnet = IPv4Network(record.subnet)
+        self.suffix = b"." + small(record.name)
+        self.is_internal = record.is_internal
+        self.span = range(int(subnet.network_address), int(subnet.broadcast_address) + 1)
+        self.to_twin: int | None = None
+        """What is added to an IPv4 address to get its IPv6 address."""
+        if record.subnet6:
+            first = twin_of(str(subnet.network_address), subnet=record.subnet, subnet6=record.subnet6)
+            self.to_twin = int(IPv6Address(first)) - self.span.start
+
+    def within(self, address: bytes) -> bytes:
+        """Return the IPv4 address of the network that an address of either family means, nothing if it is not its."""
+        number = int.from_bytes(address)
+        if len(address) != 4:
+            number = -1 if self.to_twin is None else number - self.to_twin
+        return number.to_bytes(4) if number in self.span else b""
+
+    def stack_of(self, endpoint: Endpoint) -> str:
+        service = self.services.get(endpoint.service_id)
+        return service.stack if service is not None else ""
+
+
+class Asker(NamedTuple):
+    """A container that asks: its networks in the order of their names, and what was said of it when it was admitted."""
+
+    networks: tuple[Network, ...]
+    stack: str
+    admitted: records.Admitted
+
+    def has_within(self, address: str) -> bool:
+        """Whether only the container itself reaches an address: one of its networks, or of its loopback."""
+        parsed = ip_address(address)
+        return parsed.is_loopback or parsed.is_unspecified or any(n.within(parsed.packed) for n in self.networks)
+
+
+class Zone:
+    def __init__(self) -> None:
+        self._networks: dict[str, Network] = {}
+        self._places: dict[str, list[tuple[Network, Endpoint]]] = {}
+        """By container id."""
+        self._admitted: dict[str, records.Admitted] = {}
+        self._admitted_at: dict[str, records.Admitted] = {}
+        self._askers: dict[str, Asker] = {}
+
+    def take(self, record: records.Record) -> None:
+        """Raises ValueError or KeyError when the record makes no sense."""
+        self._askers.clear()
+        match record:
+            case records.Endpoint():
+                self._put_endpoint(self._networks[record.network_id], record)
+            case records.Service():
+                self._put_service(self._networks[record.network_id], record)
+            case records.Network() if record.id in self._networks:
+                self._networks[record.id].settle(record)
+            case records.Network():
+                self._networks[record.id] = Network(record)
+            case records.Gone():
+                self._drop(record)
+            case records.Admitted():
+                self._dismiss(record.container_id)
+                self._admitted[record.container_id] = self._admitted_at[record.address] = record
+            case records.Dismissed():
+                self._dismiss(record.container_id)
+
+    def asker(self, source: str) -> Asker | None:
+        """Return who asks from an address, None when that is on no network of this node."""
+        found = self._askers.get(source)
+        if found is None and (found := self._find(source)) is not None:
+            if len(self._askers) >= ASKERS_KEPT:
+                self._askers.clear()
+            self._askers[source] = found
+        return found
+
+    def _find(self, source: str) -> Asker | None:
+        address = IPv4Address(source).packed
+        admitted = self._admitted_at.get(source)
+        places = self._places.get(admitted.container_id, []) if admitted is not None else []
+        networks = {network for network, _ in places}
+        if not any(endpoint.address == address for _, endpoint in places):
+            # It was not admitted with this address, or the managers have given it up while it still runs.
+            home = next((network for network in self._networks.values() if network.within(address)), None)
+            if home is None:
+                return None
+            if admitted is None and (endpoint := home.endpoints.get(address)) is not None:
+                admitted, places = self._admitted.get(endpoint.container_id), self._places[endpoint.container_id]
+            networks = {home, *(network for network, _ in places)}
+        return Asker(
+            tuple(sorted(networks, key=lambda network: network.suffix)),
+            max((network.stack_of(endpoint) for network, endpoint in places), default=""),
+            admitted or records.Admitted("", source),
+        )
+
+    def _put_endpoint(self, network: Network, record: records.Endpoint) -> None:
+        address = IPv4Address(record.address).packed
+        self._drop_endpoint(network, address)
+        names = _names([record.name, record.container_id[:SHORT_ID_LENGTH], *record.aliases])
+        endpoint = Endpoint(address, record.container_id, intern(record.service_id), names)
+        network.endpoints[address] = endpoint
+        self._places.setdefault(endpoint.container_id, []).append((network, endpoint))
+        for name in names:
+            network.endpoints_named.setdefault(name, []).append(endpoint)
+        if record.is_serving and endpoint.service_id:
+            network.serving.setdefault(endpoint.service_id, set()).add(address)
+
+    def _put_service(self, network: Network, record: records.Service) -> None:
+        address = IPv4Address(record.virtual_address).packed if record.virtual_address else b""
+        _drop_service(network, record.id)
+        service = Service(record.id, record.stack, _names([record.name, *record.aliases]), address)
+        network.services[service.id] = service
+        if address:
+            network.service_at[address] = service
+        for name in service.names:
+            network.services_named.setdefault(name, []).append(service)
+
+    def _drop(self, gone: records.Gone) -> None:
+        network = self._networks[gone.network_id]
+        if gone.address:
+            self._drop_endpoint(network, IPv4Address(gone.address).packed)
+        elif gone.service_id:
+            _drop_service(network, gone.service_id)
+        else:
+            for endpoint in self._networks.pop(gone.network_id).endpoints.values():
+                _take_out(self._places, endpoint.container_id, (network, endpoint))
+
+    def _drop_endpoint(self, network: Network, address: bytes) -> None:
+        if (endpoint := network.endpoints.pop(address, None)) is None:
+            return
+        _take_out(self._places, endpoint.container_id, (network, endpoint))
+        for name in endpoint.names:
+            _take_out(network.endpoints_named, name, endpoint)
+        if (serving := network.serving.get(endpoint.service_id)) is not None:
+            serving.discard(address)
+            if not serving:
+                del network.serving[endpoint.service_id]
+
+    def _dismiss(self, container_id: str) -> None:
+        before = self._admitted.pop(container_id, None)
+        if before is not None and self._admitted_at.get(before.address) is before:
+            del self._admitted_at[before.address]
+
+
+def small(name: str) -> bytes:
+    """Return a name as questions are compared with it: only the letters of ASCII have a case there (RFC 4343)."""
+    return name.encode(errors="replace").lower().removesuffix(b".")
+
+
+def _names(names: Sequence[str]) -> tuple[bytes, ...]:
+    return tuple(dict.fromkeys(filter(None, map(small, names))))
+
+
+def _drop_service(network: Network, id: str) -> None:
+    if (service := network.services.pop(id, None)) is None:
+        return
+    if network.service_at.get(service.virtual_address) is service:
+        del network.service_at[service.virtual_address]
+    for name in service.names:
+        _take_out(network.services_named, name, service)
+
+
+def _take_out(index: dict[K, list[V]], key: K, value: V) -> None:
+    index[key].remove(value)
+    if not index[key]:
+        del index[key]

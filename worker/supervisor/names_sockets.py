@@ -1,0 +1,49 @@
+"""The sockets of `pyswarm-names`, and how one process gives them to another (unix(7), SCM_RIGHTS).
+
+pyswarmd and the server both hold them, so that either can be killed: questions wait in them for the next server, and
+the next pyswarmd calls for them at the `door`.
+"""
+
+import fcntl
+import os
+import socket
+from typing import NamedTuple
+
+_SIOCGSKNS = 0x894C
+"""Opens the network namespace of a socket (linux/sockios.h)."""
+
+
+class NamesSockets(NamedTuple):
+    """UDP and TCP in the overlay namespace, and the unix socket at `paths.names_socket`."""
+
+    datagrams: socket.socket
+    listener: socket.socket
+    door: socket.socket
+
+    @classmethod
+    def receive(cls, giver: socket.socket) -> "NamesSockets":
+        """Raises OSError."""
+        _, descriptors, _, _ = socket.recv_fds(giver, 1, len(cls._fields))
+        sockets = [socket.socket(fileno=descriptor) for descriptor in descriptors]
+        for each in sockets:
+            each.set_inheritable(False)
+        if len(sockets) != len(cls._fields):
+            for each in sockets:
+                each.close()
+            raise ConnectionError(f"{len(sockets)} of {len(cls._fields)} sockets came")
+        return cls(*sockets)
+
+    def send(self, taker: socket.socket) -> None:
+        socket.send_fds(taker, [b"\n"], [each.fileno() for each in self])
+
+    def namespace(self) -> int:
+        """Return the inode of the network namespace in which questions are heard."""
+        descriptor = fcntl.ioctl(self.datagrams, _SIOCGSKNS)
+        try:
+            return os.fstat(descriptor).st_ino
+        finally:
+            os.close(descriptor)
+
+    def close(self) -> None:
+        for each in self:
+            each.close()
