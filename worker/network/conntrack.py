@@ -1,7 +1,8 @@
-"""One door to the kernel's memory of UDP conversations (conntrack): read it, and have single ones forgotten.
+"""One door to the kernel's memory of conversations (conntrack): read it, and have single ones forgotten.
 
 The packet filter deals out only the first packet of a conversation; all others follow what conntrack remembers, and a
-sender that never pauses for half a minute keeps it remembering. Which conversations are astray, plan.py decides.
+sender that never pauses for half a minute keeps it remembering. Which conversations are astray, others decide. For each
+question the kernel walks its whole table, which all namespaces share, and tells only of what is asked for.
 Formats: linux/netfilter/nfnetlink.h, linux/netfilter/nfnetlink_conntrack.h.
 """
 
@@ -12,19 +13,24 @@ import struct
 from collections.abc import Iterator
 
 from pyswarm.worker.network import netlink
+from pyswarm.worker.network.conversation import Conversation
 from pyswarm.worker.network.netlink import attribute, attributes, nested
-from pyswarm.worker.network.plan import Conversation
+from pyswarm.worker.network.rtnetlink.wire import family_of, read_address
 
 _NETFILTER = 12
 _GET, _DELETE = 0x101, 0x102
-_ORIGINAL, _REPLY, _ID, _FILTER = 1, 2, 12, 25
+_ORIGINAL, _REPLY, _STATUS, _MARK, _ID, _MARK_MASK, _FILTER = 1, 2, 3, 8, 12, 21, 25
 _ADDRESSES, _PROTOCOL = 1, 2
-_SOURCE, _DESTINATION = 1, 2
+_SOURCE, _DESTINATION, _SOURCE6, _DESTINATION6 = 1, 2, 3, 4
 _NUMBER, _SOURCE_PORT, _DESTINATION_PORT = 1, 2, 3
 _FILTER_ORIGINAL = 1
 _BY_PROTOCOL, _BY_DESTINATION_PORT = 1 << 3, 1 << 5
+_SEEN_REPLY = 1 << 1
 
-_IPV4 = struct.pack("=BBH", socket.AF_INET, 0, 0)
+_NUMBERS = {"tcp": socket.IPPROTO_TCP, "udp": socket.IPPROTO_UDP, "sctp": socket.IPPROTO_SCTP}
+_NAMES = {number: name for name, number in _NUMBERS.items()}
+
+_HEAD = struct.Struct("=BBH")
 _ANSWER_BYTES = 64 * 1024
 
 
@@ -35,15 +41,20 @@ class Conntrack:
         self._socket = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW | socket.SOCK_CLOEXEC, _NETFILTER)
         self._socket.bind((0, 0))
 
-    def conversations(self, port: int) -> list[Conversation]:
-        """Return the conversations over UDP and IPv4 that were begun with a packet to `port`."""
-        self._socket.send(netlink.message(_GET, netlink.REQUEST | netlink.DUMP, 1, _IPV4 + _wanted(port)))
+    def conversations(self, port: int, *, protocol: str = "udp", family: int = socket.AF_INET) -> list[Conversation]:
+        """Return the conversations that were begun with a packet to `port`, or with 0 to any."""
         # A kernel before 5.8 does not know the filter and tells of all.
-        return [found for found in map(_decode, self._dumped()) if found is not None and found.port == port]
+        told = self._dumped(family, _wanted(protocol, port))
+        return [found for found in told if found.protocol == protocol and port in (0, found.port)]
+
+    def marked(self, mark: int, mask: int) -> list[Conversation]:
+        """Return the conversations, over IPv4 and IPv6, whose mark has the bits of `mark` within `mask`."""
+        wanted = attribute(_MARK, struct.pack("!I", mark)) + attribute(_MARK_MASK, struct.pack("!I", mask))
+        return list(self._dumped(socket.AF_UNSPEC, wanted))
 
     def forget(self, conversation: Conversation) -> None:
         """Have the next packet be dealt with as a first one. Does nothing when the conversation is over."""
-        body = _IPV4 + conversation.key
+        body = _HEAD.pack(family_of(conversation.address), 0, 0) + conversation.key
         self._socket.send(netlink.message(_DELETE, netlink.REQUEST | netlink.ACK, 2, body))
         for kind, _, answer in netlink.messages(self._socket.recv(_ANSWER_BYTES)):
             if kind == netlink.ERROR:
@@ -52,44 +63,46 @@ class Conntrack:
     def close(self) -> None:
         self._socket.close()
 
-    def _dumped(self) -> Iterator[bytes]:
+    def _dumped(self, family: int, wanted: bytes) -> Iterator[Conversation]:
+        self._socket.send(netlink.message(_GET, netlink.REQUEST | netlink.DUMP, 1, _HEAD.pack(family, 0, 0) + wanted))
         while True:
             for kind, _, body in netlink.messages(self._socket.recv(_ANSWER_BYTES)):
-                if kind == netlink.DONE:
-                    return
-                if kind == netlink.ERROR:
+                if kind in (netlink.DONE, netlink.ERROR):
                     _raise(netlink.refusal(body))
-                yield body[len(_IPV4) :]
+                    return
+                yield _decode(body[_HEAD.size :])
 
 
-def _wanted(port: int) -> bytes:
-    protocol = nested(
-        _PROTOCOL,
-        attribute(_NUMBER, bytes([socket.IPPROTO_UDP])),
-        attribute(_DESTINATION_PORT, struct.pack("!H", port)),
-    )
-    flags = struct.pack("=I", _BY_PROTOCOL | _BY_DESTINATION_PORT)
-    return nested(_ORIGINAL, protocol) + nested(_FILTER, attribute(_FILTER_ORIGINAL, flags))
+def _wanted(protocol: str, port: int) -> bytes:
+    parts, by = [attribute(_NUMBER, bytes([_NUMBERS[protocol]]))], _BY_PROTOCOL
+    if port:
+        parts.append(attribute(_DESTINATION_PORT, struct.pack("!H", port)))
+        by |= _BY_DESTINATION_PORT
+    flags = attribute(_FILTER_ORIGINAL, struct.pack("=I", by))
+    return nested(_ORIGINAL, nested(_PROTOCOL, *parts)) + nested(_FILTER, flags)
 
 
-def _decode(body: bytes) -> Conversation | None:
-    """Return what an entry tells, or None when it is not one over UDP."""
+def _decode(body: bytes) -> Conversation:
     entry = attributes(body)
     original, reply = attributes(entry[_ORIGINAL]), attributes(entry[_REPLY])
+    ends, back_ends = attributes(original[_ADDRESSES]), attributes(reply[_ADDRESSES])
     first, back = attributes(original[_PROTOCOL]), attributes(reply[_PROTOCOL])
-    if first[_NUMBER][0] != socket.IPPROTO_UDP:
-        return None
     return Conversation(
-        address=socket.inet_ntoa(attributes(original[_ADDRESSES])[_DESTINATION]),
-        port=_port(first[_DESTINATION_PORT]),
-        partner_address=socket.inet_ntoa(attributes(reply[_ADDRESSES])[_SOURCE]),
-        partner_port=_port(back[_SOURCE_PORT]),
+        address=read_address(ends.get(_DESTINATION) or ends[_DESTINATION6]),
+        port=_number(first.get(_DESTINATION_PORT)),
+        partner_address=read_address(back_ends.get(_SOURCE) or back_ends[_SOURCE6]),
+        partner_port=_number(back.get(_SOURCE_PORT)),
         key=nested(_ORIGINAL, entry[_ORIGINAL]) + attribute(_ID, entry[_ID]),
+        protocol=_NAMES.get(first[_NUMBER][0]) or str(first[_NUMBER][0]),
+        source=read_address(ends.get(_SOURCE) or ends[_SOURCE6]),
+        source_port=_number(first.get(_SOURCE_PORT)),
+        is_answered=bool(_number(entry.get(_STATUS)) & _SEEN_REPLY),
+        mark=_number(entry.get(_MARK)),
     )
 
 
-def _port(packed: bytes) -> int:
-    return int.from_bytes(packed, "big")
+def _number(packed: bytes | None) -> int:
+    return int.from_bytes(packed or b"", "big")
 
 
 def _raise(code: int, *, but: int = 0) -> None:

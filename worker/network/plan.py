@@ -9,6 +9,7 @@ from ipaddress import IPv4Address, IPv4Network, collapse_addresses
 
 from msgspec import Struct
 
+from pyswarm.worker.network.conversation import Conversation
 from pyswarm.worker.network.ipam import gateway_of
 
 TABLE = "pyswarm"
@@ -22,24 +23,6 @@ class Published(Struct, frozen=True, order=True):
     published_port: int
     address: str
     target_port: int
-
-
-class Conversation(Struct, frozen=True):
-    """What the kernel remembers of packets over UDP between two ends, so that all go the way of the first.
-
-    The first went to `address` and `port`; the partner is whom it was dealt to, which is the same unless a rule said
-    otherwise. `key` is the kernel's name for it.
-    """
-
-    address: str
-    port: int
-    partner_address: str
-    partner_port: int
-    key: bytes = b""
-
-    @property
-    def was_dealt(self) -> bool:
-        return (self.address, self.port) != (self.partner_address, self.partner_port)
 
 
 def is_astray(

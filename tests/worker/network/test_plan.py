@@ -7,9 +7,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from pyswarm.proto.errors import ResourceExhausted
+from pyswarm.worker.network.conversation import Conversation
 from pyswarm.worker.network.ipam import SUBNETS, choose_subnet, claim, gateway_of
 from pyswarm.worker.network.plan import (
-    Conversation,
     Published,
     hardware_address_of,
     host_link,

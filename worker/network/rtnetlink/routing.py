@@ -10,7 +10,7 @@ from pyswarm.worker.network.rtnetlink.wire import NEW, PUT, Request
 
 _NEWROUTE, _DELROUTE, _GETROUTE, _NEWRULE, _DELRULE, _GETRULE = 24, 25, 26, 32, 33, 34
 _DESTINATION, _LINK, _GATEWAY, _METRIC, _SOURCE, _METRICS, _TABLE = 1, 4, 5, 6, 7, 8, 15
-_METRIC_MTU = 2
+_METRIC_LOCKED, _METRIC_MTU = 1, 2
 _RULE_PRIORITY, _RULE_MARK, _RULE_TABLE, _RULE_MASK, _RULE_PROTOCOL = 6, 10, 15, 16, 21
 _TO_TABLE = 1
 _SCOPE_LINK, _SCOPE_ANY = 253, 255
@@ -142,5 +142,7 @@ def _route(route: Route, scope: int) -> bytes:
     if route.metric:
         parts.append(wire.number(_METRIC, route.metric))
     if route.mtu:
-        parts.append(nested(_METRICS, wire.number(_METRIC_MTU, route.mtu)))
+        # What is forwarded over IPv6 heeds a route's MTU only if that is locked.
+        lock = wire.number(_METRIC_LOCKED, 1 << _METRIC_MTU) if family == socket.AF_INET6 else b""
+        parts.append(nested(_METRICS, lock, wire.number(_METRIC_MTU, route.mtu)))
     return b"".join(parts)
