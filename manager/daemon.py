@@ -14,6 +14,7 @@ from cryptography import x509
 from pyswarm.manager.api.ca import BootstrapServicer, CAServicer, LocalCAServicer
 from pyswarm.manager.api.control import ControlServicer
 from pyswarm.manager.api.logs import LogBroker, LogBrokerServicer, LogsServicer
+from pyswarm.manager.api.networks import NetworksServicer
 from pyswarm.manager.api.raft import RaftMembershipServicer
 from pyswarm.manager.api.raft_status import CONFIRM_TIMEOUT_SECONDS, RaftOperationsServicer
 from pyswarm.manager.ca.renewal import check_renewable
@@ -65,6 +66,7 @@ from pyswarm.proto.v1 import (
     control_pb2_grpc,
     dispatcher_pb2_grpc,
     logs_pb2_grpc,
+    networks_pb2_grpc,
     raft_pb2,
     raft_pb2_grpc,
 )
@@ -248,6 +250,7 @@ class ManagerDaemon:
         parts: dict[str, Any] = {"store": store, "writer": writer, "clock": SYSTEM_CLOCK, "entropy": SYSTEM_ENTROPY}
         broker = self._broker
         control = ControlServicer(consensus=engine, **parts)
+        networks = NetworksServicer(store=store, writer=writer, consensus=engine, entropy=SYSTEM_ENTROPY)
         membership = RaftMembershipServicer(consensus=engine, writer=writer, ping=self._ping)
         operations = RaftOperationsServicer(
             report=engine.report,
@@ -259,6 +262,8 @@ class ManagerDaemon:
         )
         for_people: list[AddServicer] = [
             lambda s: control_pb2_grpc.add_ControlServicer_to_server(control, s),
+            # Nodes call it, too: each method says who may.
+            lambda s: networks_pb2_grpc.add_NetworksServicer_to_server(networks, s),
             lambda s: logs_pb2_grpc.add_LogsServicer_to_server(LogsServicer(broker, engine), s),
             lambda s: raft_pb2_grpc.add_RaftMembershipServicer_to_server(membership, s),
             lambda s: raft_pb2_grpc.add_RaftOperationsServicer_to_server(operations, s),

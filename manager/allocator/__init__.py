@@ -1,1 +1,1 @@
-"""Pure: published ports today; subnets, VIPs and VNIs with overlay networks."""
+"""Pure: hands out published ports, subnets and addresses. When they are written, orchestrator and scheduler decide."""

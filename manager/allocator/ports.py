@@ -11,6 +11,7 @@ from msgspec.structs import replace
 from pyswarm.manager.store.kinds import INGRESS
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import AlreadyExists, ResourceExhausted
+from pyswarm.proto.model.networks import HOST
 from pyswarm.proto.model.objects import Service
 from pyswarm.proto.model.spec import PortConfig, ServiceSpec
 from pyswarm.proto.model.states import PublishMode
@@ -36,8 +37,11 @@ def check_ports(seen: Snapshot, spec: ServiceSpec, service_id: str) -> None:
 
 
 def allocate_ports(seen: Snapshot, spec: ServiceSpec, service: Service | None) -> tuple[PortConfig, ...]:
-    """Return the spec's ports with every published port filled in; a service keeps those it was given before."""
-    if not spec.endpoint_spec.ports:
+    """Return the spec's ports with every published port filled in; a service keeps those it was given before.
+
+    Tasks on the network `host` listen on their node itself: nothing is published for them.
+    """
+    if not spec.endpoint_spec.ports or any(each.network_id == HOST for each in spec.task_template.networks):
         return ()
     service_id = service.id if service is not None else ""
     check_ports(seen, spec, service_id)

@@ -1,14 +1,15 @@
 """Find objects by what people type: an id, a name, a hostname or a unique id prefix (pure)."""
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import TypeVar
 
+from pyswarm.manager.allocator.users import present_networks
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.entropy import ID_LENGTH
 from pyswarm.proto.errors import InvalidArgument, NotFound
-from pyswarm.proto.model.objects import Config, Node, Secret, Service, Task
+from pyswarm.proto.model.objects import Config, Network, Node, Secret, Service, Task
 
-T = TypeVar("T", Service, Node, Secret, Config)
+T = TypeVar("T", Service, Node, Secret, Config, Network)
 
 
 def one_service(seen: Snapshot, wanted: str) -> Service:
@@ -88,6 +89,25 @@ def find_configs(seen: Snapshot, wanted: Sequence[str]) -> list[Config]:
     if not wanted:
         return sorted(seen.configs(), key=lambda c: (c.spec.name.casefold(), c.id))
     return [one_config(seen, name) for name in wanted]
+
+
+def one_network(seen: Snapshot, wanted: str, is_shown: Callable[[Network], bool] = lambda _: True) -> Network:
+    """Return the network with this id, name or unique id prefix, of those that the caller is shown.
+
+    Raises NotFound, InvalidArgument when ambiguous.
+    """
+    for found in (seen.find(Network, wanted), seen.named(Network, wanted)):
+        if found is not None and not found.is_going and is_shown(found):
+            return found
+    alike = [n for n in present_networks(seen) if wanted and n.id.startswith(wanted) and is_shown(n)]
+    return _only(alike, "network", wanted)
+
+
+def find_networks(seen: Snapshot, wanted: Sequence[str], is_shown: Callable[[Network], bool]) -> list[Network]:
+    """Return the networks named by `wanted`, in that order; all that are shown, sorted by name, when it is empty."""
+    if not wanted:
+        return sorted(filter(is_shown, present_networks(seen)), key=lambda n: (n.spec.name.casefold(), n.id))
+    return [one_network(seen, name, is_shown) for name in wanted]
 
 
 def _only(found: Sequence[T], kind: str, wanted: str) -> T:

@@ -17,7 +17,9 @@ from pyswarm.manager.store.writer import Writer
 from pyswarm.proto.clock import Clock
 from pyswarm.proto.codec.messages import from_message
 from pyswarm.proto.codec.validate import validate_service_spec
+from pyswarm.proto.codec.validate_network import validate_network
 from pyswarm.proto.entropy import Entropy
+from pyswarm.proto.model.networks import NetworkSpec
 from pyswarm.proto.model.spec import ConfigSpec, SecretSpec, ServiceSpec
 from pyswarm.proto.v1 import control_pb2 as pb
 
@@ -32,18 +34,14 @@ class StackMethods:
     _clock: Clock
 
     async def ApplyStack(self, request: pb.ApplyStackRequest, context: Any) -> pb.ApplyStackResponse:
-        version, changes = await self._write(self._applied(request))
-        return pb.ApplyStackResponse(changes=changes, version=version)
+        return await self._write(self._applied(request))
 
     async def RollbackStack(self, request: pb.RollbackStackRequest, context: Any) -> pb.ApplyStackResponse:
-        version, changes = await self._write(
-            lambda seen: rollback_stack(seen, request.name, new_id=self._entropy.new_id)
-        )
-        return pb.ApplyStackResponse(changes=changes, version=version)
+        return await self._write(lambda seen: rollback_stack(seen, request.name, new_id=self._entropy.new_id))
 
     async def RemoveStack(self, request: pb.RemoveStackRequest, context: Any) -> pb.RemoveStackResponse:
-        _, changes = await self._write(lambda seen: remove_stack(seen, request.name))
-        return pb.RemoveStackResponse(changes=changes)
+        removed = await self._write(lambda seen: remove_stack(seen, request.name))
+        return pb.RemoveStackResponse(changes=removed.changes)
 
     async def PlanStack(self, request: pb.ApplyStackRequest, context: Any) -> pb.StackPlan:
         await self._consensus.read_barrier()
@@ -59,11 +57,20 @@ class StackMethods:
             validate_service_spec(spec)
         payloads: list[SecretSpec | ConfigSpec] = [secret_spec(s.spec, s.data) for s in request.secrets]
         payloads += [config_spec(message) for message in request.configs]
+        networks = [from_message(message, NetworkSpec) for message in request.networks]
+        for network in networks:
+            validate_network(network)
         return lambda seen: apply_stack(
-            seen, request.name, specs, payloads=payloads, prune=request.prune, new_id=self._entropy.new_id
+            seen,
+            request.name,
+            specs,
+            payloads=payloads,
+            networks=networks,
+            prune=request.prune,
+            new_id=self._entropy.new_id,
         )
 
-    async def _write(self, decide: Callable[[Snapshot], StackDecision]) -> tuple[int, list[pb.StackChange]]:
+    async def _write(self, decide: Callable[[Snapshot], StackDecision]) -> pb.ApplyStackResponse:
         outcome: Sequence[StackChange] = ()
 
         def decided(seen: Snapshot) -> Plan:
@@ -73,7 +80,9 @@ class StackMethods:
 
         async with self._writer.one_by_one():
             version, _ = await self._writer.update(decided)
-        return version, [_change_message(change) for change in outcome]
+        return pb.ApplyStackResponse(
+            changes=map(_change_message, outcome), version=version, warnings=_warnings(outcome)
+        )
 
 
 def _plan_message(seen: Snapshot, plan: Plan, outcome: Sequence[StackChange], now: float) -> pb.StackPlan:
@@ -84,6 +93,7 @@ def _plan_message(seen: Snapshot, plan: Plan, outcome: Sequence[StackChange], no
         services=[_planned(seen, after, affected[id], found[id]) for id in affected],
         others=[_change_message(c) for c in outcome if c.id not in affected],
         version=seen.version,
+        warnings=_warnings(outcome),
     )
 
 
@@ -104,3 +114,7 @@ def _planned(seen: Snapshot, after: Snapshot, change: StackChange, found: Foreca
 
 def _change_message(change: StackChange) -> pb.StackChange:
     return pb.StackChange(id=change.id, name=change.name, action=change.action, kind=change.kind)
+
+
+def _warnings(outcome: Sequence[StackChange]) -> list[str]:
+    return [warning for change in outcome for warning in change.warnings]

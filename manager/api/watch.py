@@ -12,10 +12,10 @@ from pyswarm.manager.store.kinds import Kind
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.store import Commit, Selector, Store, Subscription
 from pyswarm.proto.errors import InvalidArgument
-from pyswarm.proto.model.objects import Node, Object, Service, Task
+from pyswarm.proto.model.objects import STACK_LABEL, Network, Node, Object, Service, Task
 from pyswarm.proto.v1 import control_pb2 as pb
 
-WATCHABLE: tuple[Kind, ...] = ("node", "service", "task")
+WATCHABLE: tuple[Kind, ...] = ("node", "service", "task", "network")
 """Kinds people may watch. The cluster object holds the CA key; revisions say nothing that a service does not."""
 
 
@@ -90,6 +90,8 @@ def _is_wanted(subject: Object, seen: Snapshot, request: pb.WatchRequest) -> boo
         node_id = subject.id if isinstance(subject, Node) else subject.node_id if isinstance(subject, Task) else ""
         if node_id != request.node_id:
             return False
+    if request.stack and isinstance(subject, Network):
+        return subject.spec.labels.get(STACK_LABEL) == request.stack
     if request.stack:
         service = subject if isinstance(subject, Service) else seen.service(service_id)
         return service is not None and service.stack == request.stack

@@ -8,6 +8,7 @@ from typing import Any
 
 import msgspec
 
+from pyswarm.proto.model.networks import NetworkReference
 from pyswarm.proto.model.spec import ServiceSpec
 
 
@@ -50,6 +51,10 @@ def _told(value: Any) -> str:
         return "none"
     if isinstance(value, tuple):
         return ", ".join(_told(item) for item in value)
+    if isinstance(value, NetworkReference):
+        # Not its id: that of a network which is only planned means nothing.
+        more = [*value.aliases, *(f"{key}={item}" for key, item in value.options.items())]
+        return f"{value.network_name} ({', '.join(more)})" if more else value.network_name
     if isinstance(value, msgspec.Struct):
         given = {k: v for k, v in msgspec.to_builtins(value).items() if v not in (None, "", 0, False, [], {})}
         return " ".join(f"{key}={item}" for key, item in given.items()) or "default"

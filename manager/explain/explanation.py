@@ -10,7 +10,9 @@ from datetime import UTC, datetime
 
 from msgspec import Struct
 
+from pyswarm.manager.allocator.addresses import lacks_address
 from pyswarm.manager.explain.data import awaited_homes, data_remedies, home_groups
+from pyswarm.manager.explain.networks import networks_of_node, networks_of_service, networks_of_task
 from pyswarm.manager.explain.story import Commits, StoryStep, stories_of, story_of
 from pyswarm.manager.explain.verdicts import NodeGroup, node_groups, node_name, remedies, verdicts_on
 from pyswarm.manager.orchestrator.breaches import breaches, how_to_enforce
@@ -72,15 +74,16 @@ def explain_task(seen: Snapshot, task: Task, commits: Commits) -> Explanation:
             help_ = data_remedies(seen, revision, homes) if homes else remedies(others, revision, groups)
     if task.state.is_failure:
         help_ = (f"Read its output: `pyswarm service logs {_service_name(seen, task)}`.",)
+    networks = networks_of_task(seen, task)
     return Explanation(
         kind="task",
         id=task.id,
         name=task_name(seen, task),
         state=_task_state(seen, task),
-        facts=tuple(facts),
+        facts=(*facts, *networks.facts),
         groups=groups,
         steps=story_of(task, commits, _node_names(seen)),
-        remedies=help_,
+        remedies=(*help_, *networks.remedies),
     )
 
 
@@ -121,6 +124,9 @@ def explain_service(seen: Snapshot, service: Service, commits: Commits) -> Expla
         help_.append(f"Mend it and update again, or go back: `pyswarm service rollback {service.spec.name}`.")
     if failed and counts.running < counts.desired:
         help_.append(f"Read its output: `pyswarm service logs {service.spec.name}`.")
+    networks = networks_of_service(seen, service, tasks)
+    facts += networks.facts
+    help_ += networks.remedies
     names = _node_names(seen)
     steps = list(story_of(service, commits, names))
     stories = stories_of(tasks, commits, names)
@@ -157,13 +163,15 @@ def explain_node(seen: Snapshot, node: Node, commits: Commits) -> Explanation:
     state = f"{_word(node.status.state)}, availability {_word(node.spec.availability)}"
     if node.status.message:
         state += f" ({node.status.message})"
+    networks = networks_of_node(node)
     return Explanation(
         kind="node",
         id=node.id,
         name=node_name(node),
         state=state,
-        facts=tuple(facts),
+        facts=(*facts, *networks.facts),
         steps=story_of(node, commits, _node_names(seen)),
+        remedies=networks.remedies,
     )
 
 
@@ -263,6 +271,8 @@ def _refuses(seen: Snapshot, node: Node, task: Task, table: NodeTable) -> str:
         return ""
     verdicts = verdicts_on(table.infos[node.id], revision, company_for(seen, revision, table))
     said = ", ".join(f"{v.filter} ({v.refusal})" for v in verdicts if v.refusal)
+    if not said and lacks_address(task):
+        return f"{task_name(seen, task)} may come here, but {task.status.err}"
     return f"{task_name(seen, task)} waits for a node; " + (f"refused here by {said}" if said else "may come here")
 
 

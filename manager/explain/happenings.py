@@ -10,9 +10,21 @@ from msgspec import Struct
 
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.transition import Event
-from pyswarm.proto.model.objects import Config, Node, Object, Revision, Secret, Service, Stack, Task
+from pyswarm.proto.model.networks import OVERLAY
+from pyswarm.proto.model.objects import (
+    Attachment,
+    Config,
+    Network,
+    Node,
+    Object,
+    Revision,
+    Secret,
+    Service,
+    Stack,
+    Task,
+)
 
-KINDS = ("node", "service", "task", "secret", "config", "stack")
+KINDS = ("node", "service", "task", "secret", "config", "stack", "network")
 
 _ACTIONS = {"create": "create", "update": "update", "delete": "remove"}
 
@@ -35,6 +47,10 @@ def happenings(events: Sequence[Event], seen: Snapshot) -> list[Happening]:
 
 def _happening(event: Event, seen: Snapshot, gone: Mapping[str, str]) -> Happening | None:
     """Return what an event means; None for kinds that nobody follows and for changes of no interest."""
+    if isinstance(event.object, Network):
+        return _of_network(event, event.object)
+    if isinstance(event.object, Attachment):
+        return _of_attachment(event, event.object, seen)
     if event.kind not in KINDS:
         return None
     changed = dict(_changes(event.object, event.old))
@@ -43,6 +59,24 @@ def _happening(event: Event, seen: Snapshot, gone: Mapping[str, str]) -> Happeni
     return Happening(
         event.kind, _ACTIONS[event.action], event.object.id, {**_facts(event.object, seen, gone), **changed}
     )
+
+
+def _of_network(event: Event, network: Network) -> Happening | None:
+    """To people a network is removed when it begins to go, and made anew when it is taken back."""
+    was_there = isinstance(event.old, Network) and not event.old.is_going
+    is_there = event.action != "delete" and not network.is_going
+    if was_there == is_there:
+        return None
+    attributes = {"name": network.spec.name, "type": network.spec.driver or OVERLAY}
+    return Happening("network", "create" if is_there else "remove", network.id, attributes)
+
+
+def _of_attachment(event: Event, attachment: Attachment, seen: Snapshot) -> Happening:
+    network = seen.find(Network, attachment.network_id)
+    name = network.spec.name if network is not None else attachment.network_id
+    attributes = {"name": name, "container": attachment.container_id, "address": attachment.address}
+    action = "disconnect" if event.action == "delete" else "connect"
+    return Happening("network", action, attachment.network_id, attributes)
 
 
 def _facts(subject: Object, seen: Snapshot, gone: Mapping[str, str]) -> Attributes:

@@ -115,6 +115,8 @@ class _Future:
             if isinstance(event.object, Task):
                 old = event.old if isinstance(event.old, Task) else None
                 self.table.task_changed(old, None if event.action == "delete" else event.object, self.seen)
+            else:
+                self.table.other_changed(event)
 
     def _let_start(self, service_id: str) -> None:
         """What a service depends on may take any time, and changes nothing about its places."""

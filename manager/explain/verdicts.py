@@ -15,14 +15,17 @@ from pyswarm.manager.scheduler.filters import (
     CONSTRAINTS,
     HOST_PORT,
     MAX_REPLICAS,
+    NETWORKS,
     PLATFORM,
     READY,
     RESOURCES,
     lacking,
+    network_refusal,
 )
 from pyswarm.manager.scheduler.node_info import NodeInfo, host_ports
 from pyswarm.manager.scheduler.nodes import NodeTable
 from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.manager.tasks.carrying import NO_ENCRYPTION, TOO_OLD
 from pyswarm.manager.tasks.placement import is_lost, matches
 from pyswarm.proto.codec.constraint import parse_constraint
 from pyswarm.proto.model.objects import Node, Revision
@@ -33,6 +36,7 @@ NAMES: Mapping[str, str] = {
     RESOURCES[0]: "resources",
     CONSTRAINTS[0]: "constraints",
     PLATFORM[0]: "platform",
+    NETWORKS[0]: "networks",
     HOST_PORT[0]: "host port",
     MAX_REPLICAS[0]: "max replicas",
     AFFINITY: "affinity",
@@ -91,6 +95,7 @@ def verdicts_on(info: NodeInfo, revision: Revision, company: Company | None) -> 
     found = [
         Verdict(NAMES[reason], "" if admits(info, revision) else _detail(reason, info, revision))
         for reason, admits in ALL
+        if reason != NETWORKS[0] or revision.task_template.networks
     ]
     is_apart = company is not None and not company.admits(info)
     affinities = ", ".join(revision.task_template.placement.affinities) or "others want to be apart from it"
@@ -107,6 +112,8 @@ def _detail(reason: str, info: NodeInfo, revision: Revision) -> str:
         return ", ".join(_unmet(node, revision))
     if reason == PLATFORM[0]:
         return f"is {node.description.platform.os}/{node.description.platform.architecture}"
+    if reason == NETWORKS[0]:
+        return network_refusal(info, revision)
     if reason == HOST_PORT[0]:
         taken = sorted(port for port in host_ports(revision.ports) if info.uses(port))
         return ", ".join(f"{number}/{protocol} is taken" for number, protocol in taken)
@@ -139,11 +146,21 @@ def _remedy(verdict: Verdict, revision: Revision, node: Node) -> str:
         return _constraint_remedy(verdict.refusal.split(", ")[0], name, service)
     if verdict.filter == NAMES[PLATFORM[0]]:
         return f"Add a node that the image runs on; {name} {verdict.refusal}."
+    if verdict.filter == NAMES[NETWORKS[0]]:
+        return _network_remedy(verdict.refusal, name)
     if verdict.filter == NAMES[HOST_PORT[0]]:
         return f"Publish another port, or free it on {name}: {verdict.refusal}."
     if verdict.filter == NAMES[MAX_REPLICAS[0]]:
         return f"Add a node, or allow more: `pyswarm service update --replicas-max-per-node N {service}`."
     return f"Change what is to be near or apart: `pyswarm service update --affinity-rm … {service}`."
+
+
+def _network_remedy(refusal: str, node: str) -> str:
+    if refusal == TOO_OLD:
+        return f"Upgrade node {node}: it takes tasks with networks once its pyswarmd has been restarted."
+    if refusal == NO_ENCRYPTION:
+        return f"Give node {node} a kernel with WireGuard (Linux 5.6 or later), and restart its pyswarmd."
+    return f"See what node {node} lacks: `pyswarm doctor` there."
 
 
 def _constraint_remedy(text: str, node: str, service: str) -> str:

@@ -14,6 +14,7 @@ from msgspec.structs import replace
 
 from pyswarm.manager.leader.aside import Aside, at_once
 from pyswarm.manager.leader.dirty import Dirty
+from pyswarm.manager.leader.networks import tidy_networks
 from pyswarm.manager.leader.placing import Placing
 from pyswarm.manager.leader.roles import RoleChanges
 from pyswarm.manager.orchestrator.late import Meanwhile, by_slot, first_part
@@ -276,6 +277,7 @@ async def lead(
         group.create_task(loop.run(), name="leader-loop")
         group.create_task(placing.run(), name="placing")
         group.create_task(roles.run(), name="role-changes")
+        group.create_task(tidy_networks(store, writer), name="tidy-networks")
         for run in also:
             group.create_task(_until_cancelled(run), name="leader-part")
 

@@ -60,7 +60,7 @@ class Placing:
                 await asyncio.sleep(RETRY_SECONDS)
 
     async def _follow(self) -> None:
-        seen, commits = self._store.view_and_watch({"task", "node", "service"})
+        seen, commits = self._store.view_and_watch({"task", "node", "service", "network", "attachment"})
         with commits:
             work = await self._aside(partial(Waiting, seen), tasks=seen.count("task"))
             while True:

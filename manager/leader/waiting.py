@@ -2,7 +2,8 @@
 
 What no node could take is not asked about again because anything at all has happened: a task that ends makes room on
 one node. So those that want the same stand in one line, and only the first of each line is tried again; where it finds
-room the next ones follow. Tasks that are bound to a node wait for that node.
+room the next ones follow. Tasks that are bound to a node wait for that node, those without an address for their
+network.
 """
 
 from collections import defaultdict
@@ -55,11 +56,13 @@ class Waiting:
     def is_done(self) -> bool:
         """Whether there is nothing to decide on at the moment."""
         is_room_elsewhere = self._lines and (self._emptier or self._are_nodes_other)
-        return not self.fresh and not is_room_elsewhere and not (self._may_have_company and self._companions)
+        may_have_company = self._may_have_company and self._companions
+        return not (self.fresh or is_room_elsewhere or may_have_company or self.table.addresses.has_news)
 
     def take(self, most: int, seen: Snapshot) -> list[Task]:
         """Return at most so many of the tasks to decide on, those that have waited longest first."""
         self._try_lines(seen)
+        self.fresh.update(dict.fromkeys(self.table.addresses.next_in_line(seen)))
         ids = list(islice(self.fresh, most))
         for id in ids:
             del self.fresh[id]
@@ -78,12 +81,14 @@ class Waiting:
         errors = {task.id: task.status.err for task in made}
         refused: list[tuple[object, str]] = []
         for task in tasks:
+            # One that waits for an address has not taken the room on a node for which it was asked about.
+            is_settled = task.id in placed or self.table.addresses.is_in_line(task.id)
             if task.node_id:
-                if task.id not in placed:
+                if not is_settled:
                     self._bound[task.node_id][task.id] = None
                 continue
             key = self._line_of(task, seen)
-            if task.id in placed:
+            if is_settled:
                 self._let_follow(key, 2)
                 continue
             refused.append((key, task.id))
@@ -121,10 +126,15 @@ class Waiting:
                 self.table.node_changed(subject, commit.snapshot)
                 self._try_bound(subject.id)
                 self._are_nodes_other = True
-            elif isinstance(subject, Service) and isinstance(old, Service):
-                self._may_have_company |= old.spec.labels != subject.spec.labels
-                if old.spec.volume_policy is not subject.spec.volume_policy:
-                    self.fresh.update({id: None for id, t in self._waiting.items() if t.service_id == subject.id})
+            elif not isinstance(subject, Node):
+                self.table.other_changed(event)
+                if isinstance(subject, Service) and isinstance(old, Service):
+                    self._after_service(old, subject)
+
+    def _after_service(self, old: Service, new: Service) -> None:
+        self._may_have_company |= old.spec.labels != new.spec.labels
+        if old.spec.volume_policy is not new.spec.volume_policy:
+            self.fresh.update({id: None for id, task in self._waiting.items() if task.service_id == new.id})
 
     def _after_task(self, old: Task | None, new: Task | None, id: str, seen: Snapshot) -> None:
         self.table.task_changed(old, new, seen)
@@ -151,7 +161,7 @@ class Waiting:
         if revision.task_template.placement.affinities:
             self._companions.add(own)
         elif not self._is_each_for_itself and not has_data:
-            return wishes_of(revision)
+            return wishes_of(revision, self.table)
         return own
 
     def _try_lines(self, seen: Snapshot) -> None:
@@ -221,10 +231,11 @@ def _waits(task: Task) -> bool:
 
 def _same_place(old: Node, new: Node) -> bool:
     """Whether a change of a node is none for the scheduler."""
-    return (old.spec, old.role, old.status.state, old.status.addr, old.description) == (
+    return (old.spec, old.role, old.status.state, old.status.addr, old.description, old.number) == (
         new.spec,
         new.role,
         new.status.state,
         new.status.addr,
         new.description,
+        new.number,
     )

@@ -7,7 +7,8 @@ long certificates last is remembered beyond a change: those of removed nodes mus
 from msgspec.structs import replace
 
 from pyswarm.manager.store.changes import Plan, Update
-from pyswarm.proto.errors import FailedPrecondition, OutOfSequence
+from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, OutOfSequence
+from pyswarm.proto.model.networks import DEFAULT_ADDRESS_POOLS, DEFAULT_DATA_PATH_PORT, DEFAULT_SUBNET_SIZE
 from pyswarm.proto.model.objects import Cluster
 from pyswarm.proto.model.spec import ClusterSpec
 
@@ -24,6 +25,7 @@ def update_cluster(
     Raises:
         OutOfSequence: the cluster object was changed since.
         FailedPrecondition: there is no unlock key to rotate.
+        InvalidArgument: `spec` changes what was settled at the cluster's birth.
     """
     if version and cluster.version != version:
         raise OutOfSequence(f"the cluster object is at version {cluster.version}, not {version}")
@@ -40,5 +42,25 @@ def update_cluster(
     until = cluster.older_certificates_until
     if spec.node_cert_expiry_seconds < cluster.spec.node_cert_expiry_seconds:
         until = max(until, now + cluster.spec.node_cert_expiry_seconds)
-    changed = replace(cluster, spec=spec, unlock_key=key, older_certificates_until=until)
+    changed = replace(cluster, spec=_as_born(cluster.spec, spec), unlock_key=key, older_certificates_until=until)
     return Plan((Update(changed),), why="the operator changed the cluster's settings")
+
+
+def _as_born(born: ClusterSpec, spec: ClusterSpec) -> ClusterSpec:
+    """Return `spec` with what cannot change as it is stored: clients that do not know of it leave it empty."""
+    for what, wished, present in (
+        ("address pools", spec.default_address_pools, born.default_address_pools or DEFAULT_ADDRESS_POOLS),
+        ("mask length of subnets", spec.subnet_size, born.subnet_size or DEFAULT_SUBNET_SIZE),
+        ("data path port", spec.data_path_port, born.data_path_port or DEFAULT_DATA_PATH_PORT),
+    ):
+        if wished and wished != present:
+            raise InvalidArgument(
+                f"the {what} cannot change after `pyswarm init`",
+                remedy="Leave that out. A network can have any subnet: `pyswarm network create --subnet …`.",
+            )
+    return replace(
+        spec,
+        default_address_pools=born.default_address_pools,
+        subnet_size=born.subnet_size,
+        data_path_port=born.data_path_port,
+    )

@@ -1,16 +1,19 @@
 """Whether a start-first update's new task waits for room that only the old one could give (pure).
 
-With a host port, a limit of replicas per node or full nodes, a slot's new task may fit nowhere as long as the old one
-runs, and the old one runs as long as there is no new one (swarm mistake 35). Such a slot is updated stop-first. A task
-that would not fit either way is left waiting: stopping what runs would help nobody.
+With a host port, a limit of replicas per node, full nodes or a full network, a slot's new task may fit nowhere as
+long as the old one runs, and the old one runs as long as there is no new one (swarm mistake 35). Such a slot is
+updated stop-first. A task that would not fit either way is left waiting: stopping what runs would help nobody.
 """
 
+from pyswarm.manager.allocator.addresses import lacks_address
+from pyswarm.manager.allocator.hosts import no_address_on
+from pyswarm.manager.allocator.users import networks_of
 from pyswarm.manager.orchestrator.slots import Slot
 from pyswarm.manager.scheduler.filters import admits_by_nature, has_room
 from pyswarm.manager.scheduler.node_info import holds_resources
 from pyswarm.manager.scheduler.nodes import NodeTable
 from pyswarm.manager.store.snapshot import Snapshot
-from pyswarm.proto.model.objects import Service, Task
+from pyswarm.proto.model.objects import Revision, Service, Task
 from pyswarm.proto.model.states import TaskState
 
 
@@ -41,6 +44,11 @@ class Room:
         )
         if node is None or revision is None or before is None:
             return False
+        if not self._leaves_what_is_lacking(waiting, revision, before):
+            return False
+        self._table.encrypted.update(
+            n.id for n in networks_of(self._seen, revision.task_template) if n.spec.is_encrypted
+        )
         if node.id not in self._table.infos:
             self._table.node_changed(node, self._seen)
         info = self._table.infos[node.id]
@@ -52,3 +60,11 @@ class Room:
         fits = has_room(info, revision)
         self._table.put_back(old, before)
         return fits
+
+    def _leaves_what_is_lacking(self, waiting: Task, revision: Revision, before: Revision) -> bool:
+        """Whether the old task is on the network that has no address for the new one, if there is such a network."""
+        if not lacks_address(waiting):
+            return True
+        shared = {network.id for network in networks_of(self._seen, before.task_template)}
+        networks = networks_of(self._seen, revision.task_template)
+        return any(network.id in shared and waiting.status.err == no_address_on(network) for network in networks)

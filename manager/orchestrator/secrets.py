@@ -9,6 +9,7 @@ from collections.abc import Iterator, Sequence
 
 from msgspec.structs import replace
 
+from pyswarm.manager.allocator.users import networks_of
 from pyswarm.manager.orchestrator.slots import NewId
 from pyswarm.manager.store.changes import Change, Create, Delete, Expect, Plan, Update
 from pyswarm.manager.store.snapshot import Snapshot
@@ -139,6 +140,8 @@ def guarded(seen: Snapshot, changes: Sequence[Change]) -> tuple[Change, ...]:
             for config in (seen.config(reference.config_id) for reference in container.configs):
                 if config is not None:
                     expected[config.id] = Expect("config", config.id, config.version)
+            for network in networks_of(seen, change.object.spec.task_template):
+                expected[network.id] = Expect("network", network.id, network.version)
     return (*(expected[id] for id in sorted(expected)), *changes)
 
 

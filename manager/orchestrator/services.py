@@ -1,15 +1,17 @@
 """Decide what the control API's requests about services change (pure). Stacks of them are stacks.py's.
 
 Specs come in validated (proto/codec/validate.py); what depends on the rest of the cluster is judged here: names,
-ports, versions.
+ports, networks, versions.
 """
 
 from msgspec import Struct
 from msgspec.structs import replace
 
 from pyswarm.manager.allocator.ports import allocate_ports
+from pyswarm.manager.allocator.virtual import allocate_virtual
 from pyswarm.manager.orchestrator.homes import forget_homes
 from pyswarm.manager.orchestrator.jobs import completed_slots
+from pyswarm.manager.orchestrator.network_references import networks_taken_back, with_networks
 from pyswarm.manager.orchestrator.secrets import guarded, with_references
 from pyswarm.manager.orchestrator.slots import NewId
 from pyswarm.manager.orchestrator.update import revision_for
@@ -24,7 +26,7 @@ from pyswarm.proto.model.states import Availability, NodeState, UpdateState
 
 def create_service(seen: Snapshot, spec: ServiceSpec, *, new_id: NewId) -> Plan:
     """Raises AlreadyExists when the name or a port is taken."""
-    spec = with_references(seen, spec)
+    spec = with_networks(seen, with_references(seen, spec))
     there = seen.service_by_name(spec.name)
     if there is not None:
         raise AlreadyExists(
@@ -37,7 +39,7 @@ def create_service(seen: Snapshot, spec: ServiceSpec, *, new_id: NewId) -> Plan:
 
 
 def new_service(seen: Snapshot, spec: ServiceSpec, new_id: NewId) -> Service:
-    """Return a service of this spec, with its ports; its revision is the caller's to write."""
+    """Return a service of this spec, with its ports and addresses; its revision is the caller's to write."""
     runs_at_once = spec.mode.is_job and spec.schedule is None
     job_status = JobStatus(iteration=1) if runs_at_once else JobStatus()
     return Service(
@@ -48,6 +50,7 @@ def new_service(seen: Snapshot, spec: ServiceSpec, new_id: NewId) -> Service:
         job_status=job_status,
         cron=_cron(spec),
         hold=Hold() if spec.depends_on else None,
+        virtual_addresses=allocate_virtual(seen, spec, None),
     )
 
 
@@ -63,16 +66,17 @@ def update_service(seen: Snapshot, service_id: str, version: int, spec: ServiceS
                 remedy="Only the last update of a service can be rolled back, once.",
             )
         spec = service.previous_spec
-    spec = with_references(seen, spec)
+    ahead, back = networks_taken_back(seen, service, spec) if rollback else (seen, ())
+    spec = with_networks(ahead, with_references(seen, spec), is_rollback=rollback)
     check_fixed(service, spec)
-    changes = guarded(seen, changed_service(seen, service, spec, rollback=rollback))
+    changes = guarded(seen, (*changed_service(seen, service, spec, rollback=rollback), *back))
     return Plan(changes, why=f"service {spec.name} was updated")
 
 
 def depends_on_others(spec: ServiceSpec) -> bool:
-    """Whether a spec is judged by more than its service: the ports that others publish, secrets and configs."""
+    """Whether a spec is judged by more than its service: the ports that others publish, secrets, configs, networks."""
     container = spec.task_template.container_spec
-    return bool(spec.endpoint_spec.ports or container.secrets or container.configs)
+    return bool(spec.endpoint_spec.ports or container.secrets or container.configs or spec.task_template.networks)
 
 
 def _cron(spec: ServiceSpec) -> CronStatus:
@@ -134,6 +138,7 @@ def changed_service(seen: Snapshot, service: Service, spec: ServiceSpec, *, roll
         spec=spec,
         previous_spec=service.spec if affects_tasks else _way_back(service, spec),
         ports=ports,
+        virtual_addresses=allocate_virtual(seen, spec, service),
         spec_version=service.spec_version + 1 if affects_tasks else service.spec_version,
         # Only a change of tasks begins an update; the reconciler stamps its start.
         update_status=UpdateStatus(state) if affects_tasks and not is_job else service.update_status,

@@ -2,6 +2,7 @@
 
 A stack is changed by one plan, so it is changed wholly or not at all. What it was deployed as is remembered, and what
 before that: a rollback deploys the latter, brings back services that were taken out and takes out those that were new.
+Its networks come and go in the same plan (stack_networks.py), so no service ever misses one.
 """
 
 from collections.abc import Collection, Sequence
@@ -10,6 +11,8 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from pyswarm.manager.orchestrator.homes import forget_homes
+from pyswarm.manager.orchestrator.network_references import with_networks
+from pyswarm.manager.orchestrator.networks import NetworkStep
 from pyswarm.manager.orchestrator.secrets import (
     apply_payloads,
     guarded,
@@ -20,22 +23,28 @@ from pyswarm.manager.orchestrator.secrets import (
 )
 from pyswarm.manager.orchestrator.services import changed_service, check_fixed, new_service, removed_service
 from pyswarm.manager.orchestrator.slots import NewId
+from pyswarm.manager.orchestrator.stack_networks import apply_networks, drop_networks, networks_of_stack
 from pyswarm.manager.orchestrator.update import revision_for
 from pyswarm.manager.store.changes import Change, Create, Delete, Plan, Update
 from pyswarm.manager.store.formats import SINCE
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import AlreadyExists, FailedPrecondition, InvalidArgument, NotFound
+from pyswarm.proto.model.networks import NetworkSpec
 from pyswarm.proto.model.objects import STACK_LABEL, Service, Stack
 from pyswarm.proto.model.spec import ConfigSpec, SecretSpec, ServiceSpec
 
 
 class StackChange(Struct, frozen=True):
-    """What an apply did to one object; `action` is created, updated, unchanged or removed."""
+    """What an apply did to one object; `action` is created, updated, unchanged or removed.
+
+    A network that was to go and is used by others is kept.
+    """
 
     id: str
     name: str
     action: str
     kind: str = "service"
+    warnings: tuple[str, ...] = ()
 
 
 StackDecision = tuple[Plan, tuple[StackChange, ...]]
@@ -47,12 +56,14 @@ def apply_stack(
     specs: Sequence[ServiceSpec],
     *,
     payloads: Sequence[SecretSpec | ConfigSpec] = (),
+    networks: Sequence[NetworkSpec] = (),
     prune: bool,
     new_id: NewId,
 ) -> StackDecision:
     """Create, update and (with `prune`) remove services so that the stack is what `specs` say.
 
-    `payloads` are the stack's secrets and configs: they are created with the services, or nothing is.
+    `payloads` are the stack's secrets and configs: they and its `networks` are created with the services, or nothing
+    is. With `prune` those of its networks go as well that it names no more.
 
     Raises AlreadyExists when a name belongs to a service outside the stack, and whatever creating or updating raises.
     """
@@ -63,8 +74,12 @@ def apply_stack(
         specs = [replace(spec, depends_on=()) for spec in specs]
     wanted = {spec.name.casefold() for spec in specs}
     gone = [s for s in seen.services() if s.stack == name and s.spec.name.casefold() not in wanted] if prune else []
-    changes, outcome = _applied(seen, name, specs, payloads=payloads, gone=gone, new_id=new_id)
-    changes += _remembered(seen.stack(name), name, tuple(specs))
+    changes, outcome, ahead = _applied(seen, name, specs, payloads, networks, gone=gone, new_id=new_id)
+    if prune:
+        named = _names_of(networks)
+        unnamed = [n for n in networks_of_stack(ahead, name) if n.spec.name.casefold() not in named]
+        _add(drop_networks(ahead, unnamed), changes, outcome)
+    changes += _remembered(seen.stack(name), name, tuple(specs), tuple(networks))
     return Plan(guarded(seen, changes), why=f"stack {name} was deployed"), tuple(outcome)
 
 
@@ -84,8 +99,13 @@ def rollback_stack(seen: Snapshot, name: str, *, new_id: NewId) -> StackDecision
     kept = {spec.name.casefold() for spec in stack.previous}
     new = {spec.name.casefold() for spec in stack.services} - kept
     gone = [s for s in seen.services() if s.stack == name and s.spec.name.casefold() in new]
-    changes, outcome = _applied(seen, name, stack.previous, payloads=(), gone=gone, new_id=new_id)
-    changes += _remembered(stack, name, stack.previous)
+    changes, outcome, ahead = _applied(
+        seen, name, stack.previous, (), stack.previous_networks, gone=gone, new_id=new_id
+    )
+    added = _names_of(stack.networks) - _names_of(stack.previous_networks)
+    unnamed = [n for n in networks_of_stack(ahead, name) if n.spec.name.casefold() in added]
+    _add(drop_networks(ahead, unnamed), changes, outcome)
+    changes += _remembered(stack, name, stack.previous, stack.previous_networks)
     return Plan(guarded(seen, changes), why=f"stack {name} was rolled back"), tuple(outcome)
 
 
@@ -93,8 +113,9 @@ def remove_stack(seen: Snapshot, name: str) -> StackDecision:
     """Raises NotFound when nothing belongs to the stack."""
     services = [service for service in seen.services() if service.stack == name]
     payloads = payloads_of_stack(seen, name, STACK_LABEL)
+    networks = networks_of_stack(seen, name)
     stack = seen.stack(name)
-    if not services and not payloads and stack is None:
+    if not services and not payloads and not networks and stack is None:
         raise NotFound(f"nothing found in stack: {name}", remedy="`pyswarm stack ls` lists what there is.")
     changes: list[Change] = [*map(removed_service, services), *forget_homes(seen, services)]
     outcome = [StackChange(s.id, s.spec.name, "removed") for s in services]
@@ -102,6 +123,7 @@ def remove_stack(seen: Snapshot, name: str) -> StackDecision:
     for payload in payloads:
         changes += remove_payload(left, payload).changes
         outcome.append(StackChange(payload.id, payload.spec.name, "removed", kind_of_payload(payload.spec)))
+    _add(drop_networks(left, networks), changes, outcome)
     if stack is not None:
         changes.append(Delete("stack", stack.id, stack.version))
     return Plan(tuple(changes), why=f"stack {name} was removed"), tuple(outcome)
@@ -111,11 +133,13 @@ def _applied(
     seen: Snapshot,
     name: str,
     specs: Sequence[ServiceSpec],
-    *,
     payloads: Sequence[SecretSpec | ConfigSpec],
+    networks: Sequence[NetworkSpec],
+    *,
     gone: Collection[Service],
     new_id: NewId,
-) -> tuple[list[Change], list[StackChange]]:
+) -> tuple[list[Change], list[StackChange], Snapshot]:
+    """Return the changes, what people are told of them, and the view that they leave."""
     changes: list[Change] = []
     outcome: list[StackChange] = []
     # Each spec is judged against the cluster as those before it leave it, so that two of them cannot share a port.
@@ -129,12 +153,25 @@ def _applied(
         changes.append(change)
         ahead = ahead.with_changes((change,), version=seen.version + 1)
         outcome.append(StackChange(payload.id, payload.spec.name, action, kind_of_payload(payload.spec)))
+    steps = apply_networks(ahead, name, networks, new_id=new_id)
+    _add(steps, changes, outcome)
+    ahead = ahead.with_changes([change for each in steps for change in each.changes], version=seen.version + 1)
     for wish in specs:
         step, told = _service_step(ahead, name, wish, new_id)
         changes += step
         outcome.append(told)
         ahead = ahead.with_changes(step, version=seen.version + 1)
-    return changes, outcome
+    return changes, outcome, ahead
+
+
+def _add(steps: Sequence[NetworkStep], changes: list[Change], outcome: list[StackChange]) -> None:
+    for step in steps:
+        changes += step.changes
+        outcome.append(StackChange(step.network.id, step.network.spec.name, step.action, "network", step.warnings))
+
+
+def _names_of(networks: Sequence[NetworkSpec]) -> set[str]:
+    return {spec.name.casefold() for spec in networks}
 
 
 def _service_step(
@@ -142,7 +179,7 @@ def _service_step(
 ) -> tuple[tuple[Change, ...], StackChange]:
     if wish.labels.get(STACK_LABEL) != name:
         raise InvalidArgument(f"service {wish.name} does not carry the label of stack {name}")
-    spec = with_references(ahead, wish)
+    spec = with_networks(ahead, with_references(ahead, wish))
     there = ahead.service_by_name(spec.name)
     if there is None:
         created = new_service(ahead, spec, new_id)
@@ -165,10 +202,13 @@ def _as_forced(spec: ServiceSpec, times: int) -> ServiceSpec:
     return replace(spec, task_template=replace(spec.task_template, force_update=times))
 
 
-def _remembered(stack: Stack | None, name: str, specs: tuple[ServiceSpec, ...]) -> list[Change]:
+def _remembered(
+    stack: Stack | None, name: str, specs: tuple[ServiceSpec, ...], networks: tuple[NetworkSpec, ...]
+) -> list[Change]:
     """What the stack is from now on, as it was wished for: references are made anew when it is deployed again."""
     if stack is None:
-        return [Create(Stack(id=name, services=specs))]
-    if stack.services == specs:
+        return [Create(Stack(id=name, services=specs, networks=networks))]
+    if (stack.services, stack.networks) == (specs, networks):
         return []
-    return [Update(replace(stack, services=specs, previous=stack.services, deploys=stack.deploys + 1))]
+    before = replace(stack, previous=stack.services, previous_networks=stack.networks)
+    return [Update(replace(before, services=specs, networks=networks, deploys=stack.deploys + 1))]

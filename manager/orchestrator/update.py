@@ -13,12 +13,15 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from pyswarm.manager.allocator.ports import allocate_ports
+from pyswarm.manager.allocator.users import networks_of
+from pyswarm.manager.allocator.virtual import allocate_virtual
 from pyswarm.manager.orchestrator.breaches import breaches, how_to_enforce
 from pyswarm.manager.orchestrator.corrected import runs_the_same
+from pyswarm.manager.orchestrator.network_references import networks_taken_back, with_networks
 from pyswarm.manager.orchestrator.secrets import with_references
 from pyswarm.manager.orchestrator.slots import Slot, SlotKey
 from pyswarm.manager.orchestrator.update_progress import UpdateProgress, allowed_by_canary, is_overdue, progress_of
-from pyswarm.manager.store.changes import Change, Create
+from pyswarm.manager.store.changes import Change, Create, Expect
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.tasks.placement import satisfies
 from pyswarm.proto.errors import SwarmError
@@ -229,19 +232,22 @@ def _cause(service: Service, task: Task, config: UpdateConfig, now: float) -> st
 def start_rollback(seen: Snapshot, service: Service, *, now: float, why: str) -> UpdateStep:
     """Return the service with its previous spec as a new revision; automatic rollback happens once.
 
-    Raises what giving the service its previous ports, secrets and configs raises: they may be taken or removed.
+    Raises what giving the service its previous ports, secrets, configs and networks raises: they may be taken or gone.
     """
     assert service.previous_spec is not None
-    spec = with_references(seen, service.previous_spec)
+    ahead, back = networks_taken_back(seen, service, service.previous_spec)
+    spec = with_networks(ahead, with_references(seen, service.previous_spec), is_rollback=True)
     rolled = replace(
         service,
         spec=spec,
         previous_spec=None,
         ports=allocate_ports(seen, spec, service),
+        virtual_addresses=allocate_virtual(seen, spec, service),
         spec_version=service.spec_version + 1,
         update_status=UpdateStatus(UpdateState.ROLLBACK_STARTED, started_at=now, message=why),
     )
-    return UpdateStep(rolled, extra=(Create(revision_for(rolled)),), why=f"rolling back: {why}")
+    expected = [Expect("network", network.id, network.version) for network in networks_of(seen, spec.task_template)]
+    return UpdateStep(rolled, extra=(Create(revision_for(rolled)), *back, *expected), why=f"rolling back: {why}")
 
 
 def revision_for(service: Service) -> Revision:

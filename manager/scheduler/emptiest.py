@@ -135,7 +135,8 @@ def _pool(
 ) -> tuple[Pool, tuple[str, ...]]:
     """Return the nodes to choose from, and the constraints that are still to be looked at."""
     placement = revision.task_template.placement
-    key = (placement.constraints, placement.platforms)
+    need = table.need_of(revision)
+    key = (placement.constraints, placement.platforms, need)
     if (
         placement.constraints
         and tasks <= FEW_TASKS
@@ -148,6 +149,6 @@ def _pool(
         placement = replace(placement, constraints=alike)
         revision = replace(revision, task_template=replace(revision.task_template, placement=placement))
         return table.pool(
-            (alike, placement.platforms), lambda info: admits_by_nature(info, revision), among=meant
+            (alike, placement.platforms, need), lambda info: admits_by_nature(info, revision), among=meant
         ), unlike
     return table.pool(key, lambda info: admits_by_nature(info, revision), service_id, among=meant), ()

@@ -10,6 +10,7 @@ from collections.abc import Callable
 
 from pyswarm.manager.scheduler.company import Company
 from pyswarm.manager.scheduler.node_info import NodeInfo, host_ports
+from pyswarm.manager.tasks.carrying import need_of, why_not_carried
 from pyswarm.manager.tasks.placement import normal_architecture, satisfies
 from pyswarm.proto.model.objects import Revision
 from pyswarm.proto.model.resources import NO_RESOURCES, Resources
@@ -62,6 +63,15 @@ def _platform(info: NodeInfo, revision: Revision) -> bool:
     )
 
 
+def _networks(info: NodeInfo, revision: Revision) -> bool:
+    return not revision.task_template.networks or not network_refusal(info, revision)
+
+
+def network_refusal(info: NodeInfo, revision: Revision) -> str:
+    """Return why a node cannot put a task on the networks of this revision, "" when it can."""
+    return why_not_carried(info.node, need_of(revision.task_template.networks, info.encrypted))
+
+
 def _host_port(info: NodeInfo, revision: Revision) -> bool:
     return not revision.ports or not any(map(info.uses, host_ports(revision.ports)))
 
@@ -75,6 +85,7 @@ READY = ("not available for new tasks", _ready)
 RESOURCES = ("insufficient resources", _resources)
 CONSTRAINTS = ("scheduling constraints not satisfied", _constraints)
 PLATFORM = ("unsupported platform", _platform)
+NETWORKS = ("networks not available", _networks)
 HOST_PORT = ("host-mode port already in use", _host_port)
 MAX_REPLICAS = ("max replicas per node limit exceed", _max_replicas)
 
@@ -82,10 +93,10 @@ _NOWHERE = "no suitable node ("
 
 AFFINITY = "service affinity not satisfied"
 
-ALL: tuple[tuple[str, Filter], ...] = (READY, RESOURCES, CONSTRAINTS, PLATFORM, HOST_PORT, MAX_REPLICAS)
+ALL: tuple[tuple[str, Filter], ...] = (READY, RESOURCES, CONSTRAINTS, PLATFORM, NETWORKS, HOST_PORT, MAX_REPLICAS)
 """In the order in which they are asked for a reason; affinity comes last, as it depends on other nodes as well."""
 
-FIXED = (READY, CONSTRAINTS, PLATFORM)
+FIXED = (READY, CONSTRAINTS, PLATFORM, NETWORKS)
 
 
 def refusal(info: NodeInfo, revision: Revision, company: Company | None = None) -> str:
@@ -93,7 +104,7 @@ def refusal(info: NodeInfo, revision: Revision, company: Company | None = None) 
     why_not = next((reason for reason, admits in ALL if not admits(info, revision)), "")
     if not why_not and company is not None and not company.admits(info):
         return AFFINITY
-    return why_not
+    return network_refusal(info, revision) if why_not == NETWORKS[0] else why_not
 
 
 def admits_by_nature(info: NodeInfo, revision: Revision) -> bool:

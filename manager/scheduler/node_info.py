@@ -4,6 +4,7 @@ Mutable, and changed by nodes.py alone; knows nothing of time but what it is tol
 """
 
 from collections import Counter
+from collections.abc import Container
 from dataclasses import dataclass, field
 
 from pyswarm.manager.scheduler.generic import Pieces
@@ -37,6 +38,8 @@ class NodeInfo:
     """Its generic resources; None when it has none."""
     keeps_away: Counter[str] = field(default_factory=Counter)
     """The affinities of its tasks that keep others away, which a newcomer must heed as well."""
+    encrypted: Container[str] = ()
+    """Ids of the networks that are encrypted: one set for all nodes."""
 
     def take(
         self, service_id: str, revision: Revision, pieces: tuple[GenericResource, ...] = (), *, is_active: bool = True

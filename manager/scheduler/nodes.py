@@ -14,17 +14,22 @@ from operator import attrgetter
 
 from msgspec import Struct
 
+from pyswarm.manager.allocator.addresses import AddressTable
 from pyswarm.manager.scheduler.facts import Facts
 from pyswarm.manager.scheduler.generic import Pieces
 from pyswarm.manager.scheduler.keepers import Keepers
 from pyswarm.manager.scheduler.meant import Meant
 from pyswarm.manager.scheduler.node_info import FAILURES_MAX, NodeInfo, holds_resources, kept_away_by
 from pyswarm.manager.scheduler.pool import Branches, Pool
+from pyswarm.manager.store.kinds import YES
 from pyswarm.manager.store.snapshot import Snapshot
-from pyswarm.proto.model.objects import Node, Revision, Task
+from pyswarm.manager.store.transition import Event
+from pyswarm.manager.tasks.carrying import Need, need_of
+from pyswarm.proto.model.objects import Network, Node, Revision, Task
 from pyswarm.proto.model.resources import GenericResource
 
 _ACTIVE_TOTAL = attrgetter("active_total")
+_NOTHING = Need.NOTHING
 
 POOLS_KEPT = 32
 """Pools of different conditions that are kept when tasks change: all of them are told of each node that becomes
@@ -42,7 +47,7 @@ Packed = tuple[float, int, str]
 
 
 class NodeTable:
-    """Every node's `NodeInfo`, and where each service runs."""
+    """Every node's `NodeInfo`, where each service runs, and which addresses tasks get next."""
 
     def __init__(self, seen: Snapshot) -> None:
         self.infos: dict[str, NodeInfo] = {}
@@ -53,6 +58,9 @@ class NodeTable:
         self.keepers_away = Keepers()
         """Who is kept away from which nodes by the tasks there."""
         self.meant = Meant()
+        self.addresses = AddressTable()
+        self.encrypted = set(seen.ids_by(Network, "encrypted", YES))
+        """Ids of the networks that are."""
         self.filled: list[str] = []
         """Ids of the nodes that took a task by our own decision, since somebody has cleared this (refusals.py)."""
         self._facts: Facts | None = None
@@ -73,7 +81,21 @@ class NodeTable:
             self._facts = Facts(info.node for info in self.infos.values())
         return self._facts
 
+    def need_of(self, revision: Revision) -> Need:
+        """Return what its networks ask of a node: part of the name of each condition that nodes are pooled by."""
+        networks = revision.task_template.networks
+        return need_of(networks, self.encrypted) if networks else _NOTHING
+
     # -- what the store says
+
+    def other_changed(self, event: Event) -> None:
+        """Take one step of a network, a service or an attachment."""
+        self.addresses.other_changed(event)
+        if isinstance(network := event.object, Network) and network.spec.is_encrypted:
+            if event.action == "delete":
+                self.encrypted.discard(network.id)
+            else:
+                self.encrypted.add(network.id)
 
     def node_changed(self, node: Node, seen: Snapshot) -> None:
         """Take a new or changed node; `seen` is the view after the change."""
@@ -93,6 +115,7 @@ class NodeTable:
         """Take one step of a task, either side None when it was created or deleted."""
         if new is not None and self.confirm(new):
             return
+        self.addresses.task_changed(old, new)
         before = old if old is not None and holds_resources(old) else None
         after = new if new is not None and holds_resources(new) else None
         if before is not None and after is not None and _counts_as(before) == _counts_as(after):
@@ -116,6 +139,8 @@ class NodeTable:
         if booked is None or booked.node_id != task.node_id or not (holds_resources(task) and task.is_wanted):
             return False
         del self._booked[task.id]
+        if task.addresses:
+            self.addresses.task_changed(None, task)
         return True
 
     # -- what the scheduler decides
@@ -142,6 +167,7 @@ class NodeTable:
     def take_back(self, tasks: Iterable[Task]) -> None:
         """What was decided for these tasks was not written."""
         for task in tasks:
+            self.addresses.take_back(task)
             booked = self._booked.pop(task.id, None)
             if booked is not None:
                 self._forget_packed()
@@ -224,7 +250,8 @@ class NodeTable:
 
     def _read_node(self, node: Node, seen: Snapshot) -> None:
         has = node.description.resources
-        self.infos[node.id] = NodeInfo(node, has, pieces=Pieces(has.generic) if has.generic else None)
+        pieces = Pieces(has.generic) if has.generic else None
+        self.infos[node.id] = NodeInfo(node, has, pieces=pieces, encrypted=self.encrypted)
         for task in seen.tasks_of_node(node.id):
             if holds_resources(task):
                 self._book(task, seen)

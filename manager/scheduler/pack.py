@@ -29,7 +29,8 @@ def place_packed(
     """Return what becomes of each task, and book each decision."""
     placement, wanted = revision.task_template.placement, revision.task_template.resources.reservations
     heap = table.packed(
-        (placement.constraints, placement.platforms, wanted), lambda info: admits_by_nature(info, revision)
+        (placement.constraints, placement.platforms, table.need_of(revision), wanted),
+        lambda info: admits_by_nature(info, revision),
     )
     failing = set(table.failing_nodes(revision.id, now))
     aside: list[Packed] = []

@@ -57,13 +57,13 @@ class Refusals:
         for least, why_not in self._nowhere:
             if _is_as_much(wanted, least):
                 return why_not
-        return "" if company is not None else self._said.get(wishes_of(revision), "")
+        return "" if company is not None else self._said.get(wishes_of(revision, self._table), "")
 
     def note(self, revision: Revision, company: Company | None) -> str:
         """Take in that no node could take a task of the revision; return why."""
         reasons = self._reasons(revision, company)
         why_not = explain(reasons)
-        self._said[wishes_of(revision) if company is None else None] = why_not
+        self._said[wishes_of(revision, self._table) if company is None else None] = why_not
         if reasons.keys() <= {READY[0], RESOURCES[0]}:
             wanted = revision.task_template.resources.reservations
             kept = [(least, why) for least, why in self._nowhere if not _is_as_much(least, wanted)]
@@ -99,11 +99,12 @@ class Refusals:
         return short.ids
 
 
-def wishes_of(revision: Revision) -> object:
+def wishes_of(revision: Revision, table: NodeTable) -> object:
     """Return what two revisions that nothing is left for have in common."""
     placement, resources = revision.task_template.placement, revision.task_template.resources
     own = revision.service_id if placement.max_replicas else ""
-    return placement.constraints, placement.platforms, resources.reservations, revision.ports, own
+    need = table.need_of(revision)
+    return placement.constraints, placement.platforms, resources.reservations, revision.ports, own, need
 
 
 def _is_as_much(wanted: Resources, least: Resources) -> bool:

@@ -2,7 +2,8 @@
 
 Tasks of one service revision are placed as a group: on the emptiest nodes (emptiest.py), spread over their labels
 (spread.py), or packed together (pack.py), as the service wishes. Tasks that have data on a node return there, or
-wait for it (home.py). What nothing is left for is found out once for all that want the same (refusals.py).
+wait for it (home.py). What nothing is left for is found out once for all that want the same (refusals.py). A task gets
+its addresses with its node, and no node while one of its networks is full (allocator/addresses.py).
 """
 
 from collections import Counter, defaultdict
@@ -20,6 +21,7 @@ from pyswarm.manager.scheduler.refusals import Refusals
 from pyswarm.manager.scheduler.spread import place_spread
 from pyswarm.manager.store.changes import Change, Plan, Update
 from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.manager.tasks.carrying import stored_ids
 from pyswarm.manager.tasks.transitions import Actor, may_change, observe
 from pyswarm.proto.model.objects import Revision, Task, TaskStatus, revision_id
 from pyswarm.proto.model.states import PlacementStrategy, TaskState
@@ -48,11 +50,15 @@ def schedule(seen: Snapshot, waiting: Iterable[Task], *, now: float, table: Node
             tasks.sort(key=lambda t: (t.slot, t.node_id, t.id))
         needs_pieces = revision.task_template.resources.reservations.generic
         company = company_for(seen, revision, table)
-        for task, node_id, why_not in _placed(seen, tasks, revision, table, now, refusals, company):
+        networks = stored_ids(references) if (references := revision.task_template.networks) else ()
+        place = _placed_while_addresses_last if networks else _placed
+        for task, node_id, why_not in place(seen, tasks, revision, table, now, refusals, company):
             if node_id:
                 placed = replace(task, updated_at=now, status=assigned, node_id=node_id)
                 if needs_pieces:
                     placed = replace(placed, assigned_generic=table.pieces_for(task))
+                if networks:
+                    placed = replace(placed, addresses=table.addresses.give(task, networks))
                 changes.append(Update(placed))
             elif not means_the_same(task.status.err, why_not):
                 changes.append(Update(_refused(task, why_not, now)))
@@ -85,6 +91,28 @@ def place_one(
     placed = _placed(seen, [task], revision, table, now, Refusals(table), company, wide_nodes=wide_nodes)
     ((_, node_id, _),) = placed
     return node_id
+
+
+def _placed_while_addresses_last(
+    seen: Snapshot,
+    tasks: Sequence[Task],
+    revision: Revision,
+    table: NodeTable,
+    now: float,
+    refusals: Refusals,
+    company: Company | None,
+) -> Iterator[Placed]:
+    """As `_placed`, for a caller that gives each task with a node its addresses before it asks for the next."""
+    start, room = 0, len(tasks)
+    while start < len(tasks):
+        room, scarcest = table.addresses.room(seen, revision.task_template.networks, min(room, len(tasks) - start))
+        if not room:
+            why_not = table.addresses.refuse(seen, scarcest, tasks[start:])
+            yield from [(task, "", why_not) for task in tasks[start:]]
+            return
+        # Those that find no node leave their addresses to the next.
+        yield from _placed(seen, tasks[start : start + room], revision, table, now, refusals, company)
+        start += room
 
 
 def _placed(

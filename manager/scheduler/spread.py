@@ -31,7 +31,7 @@ class Spreading:
         placement = revision.task_template.placement
         self._preferences = placement.preferences
         self._branches = table.branches(
-            (placement.constraints, placement.platforms, placement.preferences),
+            (placement.constraints, placement.platforms, table.need_of(revision), placement.preferences),
             lambda info: admits_by_nature(info, revision),
             self._branch_of,
         )

@@ -32,7 +32,9 @@ Kind = Literal[
     "cluster", "node", "network", "service", "revision", "task", "secret", "config", "stack", "home", "attachment"
 ]
 
-By = Literal["", "id", "node", "service", "running", "base", "consensus", "port", "payload", "network"]
+By = Literal[
+    "", "id", "node", "service", "running", "base", "consensus", "port", "payload", "network", "going", "encrypted"
+]
 """What objects can be found by: "" finds all of a kind, "id" one, the others are indexes."""
 
 Find = Callable[[Kind, str], Any]
@@ -71,6 +73,8 @@ class StoredKind(NamedTuple):
     """Finds what the order within a group depends on and may change while the object stays in it."""
     sharing: Callable[[Any, Find], Any] | None = None
     """Returns the object made of parts that others have as well (sharing.py)."""
+    claims: Callable[[Any], tuple[str, ...]] | None = None
+    """Finds the addresses and subnets that an object holds: no other object of any kind may have one of them."""
     is_single: bool = False
     """There is one object of it at most."""
     since: int = 1
@@ -78,6 +82,9 @@ class StoredKind(NamedTuple):
 
 
 INGRESS: Final = "ingress"
+
+YES: Final = "yes"
+"""What objects are found by in an index that holds those of which something is true."""
 
 _NOTHING: Final[frozenset[str]] = frozenset()
 
@@ -122,6 +129,11 @@ def _networks_named(holder: Service | Revision) -> frozenset[str]:
     return frozenset([reference.network_id for reference in networks]) if networks else _NOTHING
 
 
+def addresses_held(task: Task) -> tuple[str, ...]:
+    """Return a task's addresses until it has ended: also on a node that is down it may run, and come back."""
+    return task.addresses if task.addresses and task.status.state <= TaskState.RUNNING else ()
+
+
 def _running_for(task: Task) -> str:
     """Return the id of the service for which a task runs, as it shall; else ""."""
     if task.status.state is TaskState.RUNNING and TaskState.RUNNING <= task.desired_state <= TaskState.COMPLETE:
@@ -137,7 +149,19 @@ KINDS: Final[tuple[StoredKind, ...]] = (
         # Its members are few, however many nodes there are.
         indexes=(Index("consensus", lambda node: "member" if node.manager_status is not None else ""),),
     ),
-    StoredKind("network", Network, name_of=_spec_name, since=2),
+    StoredKind(
+        "network",
+        Network,
+        # One that is going has given its name up.
+        name_of=lambda network: "" if network.is_going else network.spec.name,
+        indexes=(
+            Index("going", lambda network: YES if network.is_going else ""),
+            Index("encrypted", lambda network: YES if network.spec.is_encrypted else ""),
+            Index("base", lambda network: name_key(network.spec.config_from)),
+        ),
+        claims=lambda network: tuple([each.subnet for each in network.subnets]),
+        since=2,
+    ),
     StoredKind(
         "service",
         Service,
@@ -148,6 +172,7 @@ KINDS: Final[tuple[StoredKind, ...]] = (
             ManyIndex("network", _networks_named),
         ),
         sharing=lambda service, _: sharing_spec(service),
+        claims=lambda service: tuple([each.address for each in service.virtual_addresses]),
     ),
     StoredKind(
         "revision",
@@ -165,6 +190,7 @@ KINDS: Final[tuple[StoredKind, ...]] = (
             Index("running", _running_for, is_count=True),
         ),
         ordered_by=attrgetter("slot", "created_at"),
+        claims=addresses_held,
     ),
     StoredKind("secret", Secret, name_of=_spec_name, indexes=(Index("base", _base),)),
     StoredKind("config", Config, name_of=_spec_name, indexes=(Index("base", _base),)),
@@ -174,6 +200,7 @@ KINDS: Final[tuple[StoredKind, ...]] = (
         "attachment",
         Attachment,
         indexes=(Index("node", attrgetter("node_id")), Index("network", attrgetter("network_id"))),
+        claims=lambda attachment: (attachment.address,),
         since=2,
     ),
 )

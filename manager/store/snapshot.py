@@ -15,7 +15,7 @@ from typing import Final, TypeVar
 from pyswarm.manager.store.changes import Change
 from pyswarm.manager.store.groups import Group
 from pyswarm.manager.store.kinds import KIND_OF, By, Kind, name_key
-from pyswarm.manager.store.tables import EMPTY, Draft, Tables, place_of, place_of_index
+from pyswarm.manager.store.tables import EMPTY, HOLDERS, Draft, Tables, place_of, place_of_index
 from pyswarm.manager.store.transition import Event, transition
 from pyswarm.proto.model.objects import Cluster, Config, Node, Object, Revision, Secret, Service, Stack, Task
 
@@ -90,6 +90,11 @@ class Snapshot:
         """Return the ids of what `found_by` finds, in no order and at no cost."""
         found: Collection[str] = self.tables[place_of_index(KIND_OF[record].name, by)].get(value, ())
         return found
+
+    def holder_of(self, address: str) -> str:
+        """Return the id of the task, service or attachment that holds an address, "" when it is free."""
+        holder: str = self.tables[HOLDERS].get(address, "")
+        return holder
 
     # -- by name
 

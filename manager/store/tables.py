@@ -1,9 +1,9 @@
 """The persistent maps behind a snapshot, and the draft in which the next ones are prepared (pure).
 
 `Tables` is what a `Snapshot` reads: for each kind its objects by id, its ids by name and its indexes, as kinds.py
-describes them. A `Draft` costs as much as the objects it touches, never as much as the store; it keeps the indexes true
-to the objects and checks nothing else (transition.py does). Maps iterate in an order that depends on the process:
-readers sort.
+describes them, and for all kinds together who holds which address. A `Draft` costs as much as the objects it touches,
+never as much as the store; it keeps the indexes true to the objects and refuses nothing (transition.py does). Maps
+iterate in an order that depends on the process: readers sort.
 """
 
 from collections.abc import Iterator, Mapping
@@ -42,7 +42,9 @@ def _laid_out() -> Iterator[_Layout]:
 
 _LAYOUTS: Final[Mapping[type, _Layout]] = {layout.kind.record: layout for layout in _laid_out()}
 _LAYOUT_NAMED: Final[Mapping[Kind, _Layout]] = {layout.kind.name: layout for layout in _LAYOUTS.values()}
-_MAPS: Final = sum(2 + len(kind.indexes) + len(kind.many_indexes) for kind in KINDS)
+
+HOLDERS: Final = sum(2 + len(kind.indexes) + len(kind.many_indexes) for kind in KINDS)
+"""Where in `Tables` the id of its holder is found by an address or a subnet: behind the maps of all kinds."""
 
 
 def place_of(kind: Kind) -> int:
@@ -77,7 +79,7 @@ class Tables(tuple[Map[str, Any], ...]):
 
 _NO_KEYS: Final[frozenset[str]] = frozenset()
 
-EMPTY: Final = Tables([Map()] * _MAPS)
+EMPTY: Final = Tables([Map()] * (HOLDERS + 1))
 
 
 class Draft:
@@ -87,6 +89,8 @@ class Draft:
         self._base = base
         self._maps: dict[int, MapMutation[str, Any]] = {}
         self._indexes: dict[int, GroupsDraft | CountsDraft] = {}
+        self._claimed: list[tuple[str, Object]] = []
+        """Entered last: another object of the same entry may let go of what is claimed."""
 
     def put(self, object: Object, old: Object | None) -> None:
         """Store `object` in place of `old`, which is what the draft holds under its id."""
@@ -102,7 +106,19 @@ class Draft:
         del self._open(layout.objects)[old.id]
         self._follow(layout, old.id, old, None)
 
+    def second_claim(self) -> tuple[str, str, Object] | None:
+        """Return an address or subnet that would be held twice, the id of its holder, and who claims it as well."""
+        holders = self._maps.get(HOLDERS, self._base[HOLDERS])
+        first: dict[str, str] = {}
+        for claim, object in self._claimed:
+            holder = holders.get(claim) or first.setdefault(claim, object.id)
+            if holder != object.id:
+                return claim, holder, object
+        return None
+
     def freeze(self) -> Tables:
+        for claim, object in self._claimed:
+            self._open(HOLDERS)[claim] = object.id
         maps = list(self._base)
         for place, opened in (*self._maps.items(), *self._indexes.items()):
             maps[place] = opened.finish()
@@ -127,10 +143,22 @@ class Draft:
                     opened.move(id, key, "")
                 for key in are - were:
                     opened.move(id, "", key)
+        if kind.claims is not None:
+            held = () if old is None else kind.claims(old)
+            holds = () if new is None else kind.claims(new)
+            if held != holds:
+                self._let_go(id, held)
+                self._claimed += [(claim, new) for claim in holds if new is not None]
         if kind.ordered_by is None or old is None or new is None or kind.ordered_by(old) == kind.ordered_by(new):
             return
         for index, place in layout.indexes:
             self._open_index(place, is_count=index.is_count).reorder(index.key(new))
+
+    def _let_go(self, id: str, claims: tuple[str, ...]) -> None:
+        holders = self._open(HOLDERS)
+        for claim in claims:
+            if holders.get(claim) == id:
+                del holders[claim]
 
     def _rename(self, layout: _Layout, old: Object | None, new: Object | None) -> None:
         """Let the name of `old` go and give `new` its own."""

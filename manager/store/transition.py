@@ -1,8 +1,8 @@
 """Decide what a list of changes does to the tables: all of it, or a conflict (pure).
 
 Every check is made against the state before the entry, so the order of changes inside an entry does not
-matter to them, with one exception by design: names are compared with what the entry leaves behind, so
-that one entry may delete a service and create another of the same name.
+matter to them, with one exception by design: names and addresses are compared with what the entry leaves
+behind, so that one entry may delete a service and create another of the same name.
 """
 
 from collections.abc import Sequence
@@ -37,7 +37,8 @@ def transition(before: Tables, changes: Sequence[Change], version: int) -> tuple
     """Return the tables after `changes`, whose objects get `version`, and what happened, in their order.
 
     Raises:
-        Conflict: an object is not at the version its change names; nothing has been changed.
+        Conflict: an object is not at the version its change names, or a name or an address is another's; nothing
+            has been changed.
         InvalidChanges: an object is written twice or has no id.
     """
     events = _events(before, changes, version)
@@ -54,6 +55,10 @@ def transition(before: Tables, changes: Sequence[Change], version: int) -> tuple
     for event in events:
         if event.action != "delete":
             draft.put(event.object, event.old)
+    if (second := draft.second_claim()) is not None:
+        claim, holder, object = second
+        kind, why = KIND_OF[type(object)].name, f"{claim} is held by {holder} already"
+        raise Conflict(kind, object.id, expected=object.version, found=object.version, why=why)
     return draft.freeze(), events
 
 

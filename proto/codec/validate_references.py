@@ -8,7 +8,7 @@ from collections.abc import Iterator, Sequence
 from typing import Final
 
 from pyswarm.proto.codec.problems import Problem
-from pyswarm.proto.model.networks import BUILT_IN, INGRESS, NONE, NetworkReference
+from pyswarm.proto.model.networks import BUILT_IN, HOST, INGRESS, NONE, NetworkReference
 from pyswarm.proto.model.spec import ServiceSpec
 
 NETWORKS_MAX: Final = 64
@@ -70,5 +70,10 @@ def _built_in_problems(spec: ServiceSpec, reference: NetworkReference) -> Iterat
             f"there are no names on network {name}, so it takes no aliases",
             "Leave them out, or make a network that has names: `pyswarm network create NAME`.",
         )
+    for key in spec.task_template.container_spec.sysctls if name == HOST else ():
+        if key.startswith("net."):
+            yield Problem(
+                f"on network host the sysctl {key} would change the node itself", "Set it on the node, or leave it out."
+            )
     if name == NONE and spec.endpoint_spec.ports:
         yield Problem("nothing reaches a task on network none, so it can publish no port", "Leave one of the two out.")

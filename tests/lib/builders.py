@@ -7,15 +7,19 @@ Every object is at version 1 unless told otherwise, because 0 means "not stored 
 """
 
 from collections.abc import Iterator, Mapping
+from ipaddress import IPv4Network
 from itertools import count
+from typing import Any
 
 from msgspec.structs import replace
 
 from pyswarm.proto.codec.generic_resources import parse_inventory
+from pyswarm.proto.model.networks import DataPath, NetworkReference, NetworkSpec, Subnet
 from pyswarm.proto.model.objects import (
     Cluster,
     JoinTokens,
     ManagerStatus,
+    Network,
     Node,
     NodeDescription,
     NodeStatus,
@@ -126,6 +130,18 @@ def a_node(
     )
 
 
+def with_overlay(node: Node, number: int = 1, **of_path: Any) -> Node:
+    """Return the node as one that carries networks; further keywords are members of its `DataPath`."""
+    path = DataPath(**{"address": f"192.0.2.{number % 256}", "mtu": 1500, "has_overlay": True, **of_path})
+    return replace(node, number=number, description=replace(node.description, data_path=path))
+
+
+def a_network(id: str = "net", subnet: str = "10.0.0.0/20", *, is_going: bool = False, **of_spec: Any) -> Network:
+    """Return a network named after its id; further keywords are members of its spec."""
+    subnets = (Subnet(subnet, gateway=str(IPv4Network(subnet)[1])),)
+    return Network(id=id, version=1, spec=NetworkSpec(**{"name": id, **of_spec}), subnets=subnets, is_going=is_going)
+
+
 def a_service_spec(
     name: str = "web",
     *,
@@ -152,7 +168,10 @@ def a_service_spec(
     schedule: CronSchedule | None = None,
     depends_on: tuple[Dependency, ...] = (),
     container: ContainerSpec | None = None,
+    networks: tuple[str, ...] = (),
+    endpoint_mode: str = "vip",
 ) -> ServiceSpec:
+    """`networks` are ids and names at once, as those of `a_network`."""
     mode = ServiceMode(global_mode=GlobalMode()) if is_global else ServiceMode(replicated=ReplicatedMode(replicas))
     if isinstance(job, ReplicatedJob):
         mode = ServiceMode(replicated_job=job)
@@ -181,13 +200,14 @@ def a_service_spec(
                 strategy=strategy,
                 priority=priority,
             ),
+            networks=tuple(NetworkReference(name, name) for name in networks),
         ),
         mode=mode,
         update_config=update,
         move_config=move,
         schedule=schedule,
         depends_on=depends_on,
-        endpoint_spec=EndpointSpec(ports=ports),
+        endpoint_spec=EndpointSpec(endpoint_mode, ports),
     )
 
 

@@ -17,10 +17,12 @@ from lib.patience import PATIENCE_SECONDS
 from msgspec.structs import replace
 
 from pyswarm.manager.api.control import ControlServicer
+from pyswarm.manager.api.networks import NetworksServicer
 from pyswarm.manager.leader.loop import lead
 from pyswarm.manager.raft.fake import SingleNodeConsensus
 from pyswarm.manager.store.changes import Change, Create, Update
 from pyswarm.manager.store.conflict import Conflict
+from pyswarm.manager.store.formats import FORMAT
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import Writer
@@ -28,8 +30,8 @@ from pyswarm.proto.clock import SYSTEM_CLOCK
 from pyswarm.proto.entropy import SYSTEM_ENTROPY
 from pyswarm.proto.model.objects import Node, Task, TaskStatus
 from pyswarm.proto.model.states import NodeState, TaskState
-from pyswarm.proto.rpc.server import serve_unix
-from pyswarm.proto.v1 import control_pb2_grpc
+from pyswarm.proto.rpc.server import AddServicer, serve_unix
+from pyswarm.proto.v1 import control_pb2_grpc, networks_pb2_grpc
 
 T = TypeVar("T")
 
@@ -57,6 +59,11 @@ class LiveManager:
 
     def add(self, *nodes: Node) -> None:
         self.write(*(Create(replace(node, version=0)) for node in nodes))
+
+    def upgrade(self) -> None:
+        """Have the cluster store the newest format, as the leader does once all managers know it."""
+        assert self.seen.cluster is not None
+        self.write(Update(replace(self.seen.cluster, format=FORMAT)))
 
     def node_is(self, node_id: str, state: NodeState) -> None:
         node = self.seen.node(node_id)
@@ -92,7 +99,14 @@ class LiveManager:
             clock=SYSTEM_CLOCK,
             entropy=SYSTEM_ENTROPY,
         )
-        server = await serve_unix(path, [lambda s: control_pb2_grpc.add_ControlServicer_to_server(control, s)])
+        networks = NetworksServicer(
+            store=self.store, writer=self.writer, consensus=self.consensus, entropy=SYSTEM_ENTROPY
+        )
+        served: list[AddServicer] = [
+            lambda s: control_pb2_grpc.add_ControlServicer_to_server(control, s),
+            lambda s: networks_pb2_grpc.add_NetworksServicer_to_server(networks, s),
+        ]
+        server = await serve_unix(path, served)
         leading = lead(
             store=self.store,
             writer=self.writer,

@@ -9,18 +9,22 @@ when that takes more rounds than any honest change needs, so a decision that nev
 from collections.abc import Callable
 from itertools import count
 from math import inf
+from typing import Any
 
-from lib.builders import FakeClock, a_cluster, a_node
+from lib.builders import FakeClock, a_cluster, a_node, with_overlay
 from msgspec.structs import replace
 
 from pyswarm.manager.orchestrator import services
+from pyswarm.manager.orchestrator.network_ends import tidy
+from pyswarm.manager.orchestrator.networks import create_network
 from pyswarm.manager.orchestrator.reaper import reap
 from pyswarm.manager.orchestrator.reconcile import reconcile
 from pyswarm.manager.scheduler.schedule import schedule
 from pyswarm.manager.store.changes import Change, Create, Plan, Update
 from pyswarm.manager.store.formats import FORMAT
 from pyswarm.manager.store.snapshot import Snapshot
-from pyswarm.proto.model.objects import Node, Service, Task, TaskStatus
+from pyswarm.proto.model.networks import NetworkSpec
+from pyswarm.proto.model.objects import Network, Node, Service, Task, TaskStatus
 from pyswarm.proto.model.spec import ServiceSpec
 from pyswarm.proto.model.states import Availability, NodeState, TaskState
 
@@ -37,7 +41,8 @@ class World:
         self.clock = FakeClock()
         self.ids = (f"id{n:05}" for n in count(1))
         cluster = replace(a_cluster(), format=FORMAT)
-        self.seen = Snapshot.of(cluster, *(a_node(f"n{n}") for n in range(1, nodes + 1)), version=1)
+        places = [with_overlay(a_node(f"n{n}"), n) for n in range(1, nodes + 1)]
+        self.seen = Snapshot.of(cluster, *places, version=1)
         self.broken: set[str] = set()
         """Images whose containers end at once."""
         self.missing: set[str] = set()
@@ -55,6 +60,10 @@ class World:
     def create(self, spec: ServiceSpec) -> Service:
         self.apply(services.create_service(self.seen, spec, new_id=self.new_id).changes)
         return self.service(spec.name)
+
+    def create_network(self, name: str, **of_spec: Any) -> Network:
+        self.apply(create_network(self.seen, NetworkSpec(name, **of_spec), new_id=self.new_id)[0].changes)
+        return self.network(name)
 
     def update(self, spec: ServiceSpec) -> None:
         service = self.service(spec.name)
@@ -111,6 +120,11 @@ class World:
         assert found is not None
         return found
 
+    def network(self, name: str) -> Network:
+        found = self.seen.named(Network, name)
+        assert found is not None
+        return found
+
     def tasks(self, name: str) -> tuple[Task, ...]:
         return self.seen.tasks_of_service(self.service(name).id)
 
@@ -143,6 +157,7 @@ class World:
                 moments.append(plan.look_again_at)
         waiting = [t for t in self.seen.tasks() if t.state is TaskState.PENDING]
         changed |= self.apply(schedule(self.seen, waiting, now=self.clock.now()).changes)
+        changed |= self.apply(tidy(self.seen)[0].changes)
         changed |= self._agents_act()
         for hook in self.after_round:
             hook(self)

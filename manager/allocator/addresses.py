@@ -1,0 +1,219 @@
+"""Hand out the addresses of tasks in turn, and keep the line of tasks that wait for one (pure but for itself).
+
+Who holds an address, the store says, and it refuses a second holder. This table adds what the store cannot know: which
+address is next, which were given and are not written yet, and which rest since their holder went, because clients may
+still talk to them. It follows events, so an address costs the same however full its network is. A network is looked at
+when the first task wants an address of it: tasks without networks cost nothing.
+"""
+
+from collections import OrderedDict
+from collections.abc import Iterator, Sequence
+from itertools import chain, islice
+from typing import Final
+
+from pyswarm.manager.allocator.hosts import NO_ADDRESS, hosts_of, no_address_on, number_of, text_of
+from pyswarm.manager.allocator.users import tasks_on
+from pyswarm.manager.store.kinds import KIND_NAMED, addresses_held
+from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.manager.store.transition import Event
+from pyswarm.proto.model.networks import BUILT_IN, NetworkReference
+from pyswarm.proto.model.objects import Network, Task
+from pyswarm.proto.model.states import TaskState
+
+RESTING_MAX: Final = 16_384
+"""An address has rested enough when so many were freed after it: a /8 need not be remembered whole."""
+
+
+def lacks_address(task: Task) -> bool:
+    """Whether a task waits because one of its networks is full."""
+    return task.state is TaskState.PENDING and task.status.err.startswith(NO_ADDRESS)
+
+
+class _Turn:
+    """The order in which one network's addresses are given: once through all of them, then as they were freed."""
+
+    def __init__(self, seen: Snapshot, network: Network) -> None:
+        self.hosts = hosts_of(network)
+        self.ready: OrderedDict[str, None] = OrderedDict()
+        """Found free, and not given yet."""
+        self.given: dict[str, str] = {}
+        """To which task, until that has come back from the store."""
+        self.resting: OrderedDict[str, None] = OrderedDict()
+        self.line: OrderedDict[str, None] = OrderedDict()
+        """Ids of the tasks that wait for an address."""
+        span = self.hosts.span
+        start = self._recall(seen, network)
+        self._round: Iterator[int] = chain(range(start, span.stop), range(span.start, start))
+
+    def _recall(self, seen: Snapshot, network: Network) -> int:
+        """Learn from the tasks that are remembered what rests; return where the leader before would have gone on."""
+        span = self.hosts.span
+        had = [(t, a) for t in tasks_on(seen, network.id) for a in t.addresses if number_of(a) in span]
+        for _, address in sorted((task.version, address) for task, address in had if task.state.is_terminal):
+            self.rest(address)
+        newest = max(((task.created_at, number_of(address)) for task, address in had), default=None)
+        return span.start if newest is None else newest[1] + 1
+
+    def rest(self, address: str) -> None:
+        self.resting[address] = None
+        self.resting.move_to_end(address)
+
+    def prepare(self, seen: Snapshot, wanted: int) -> int:
+        """Have so many addresses ready, or all that are free; return how many of them there are."""
+        # A service or a container may have taken one since it was found.
+        while taken := [address for address in islice(self.ready, wanted) if seen.holder_of(address)]:
+            for address in taken:
+                del self.ready[address]
+        while len(self.ready) < wanted and (address := self._next()):
+            # Events come later than views: an address may have been given before it was told free.
+            if not seen.holder_of(address) and address not in self.given:
+                self.ready[address] = None
+        return min(wanted, len(self.ready))
+
+    def give(self, task_id: str) -> str:
+        address, _ = self.ready.popitem(last=False)
+        self.given[address] = task_id
+        return address
+
+    def _next(self) -> str:
+        if len(self.resting) <= RESTING_MAX:
+            for number in self._round:
+                if number not in self.hosts.reserved and (address := text_of(number)) not in self.resting:
+                    return address
+        return self.resting.popitem(last=False)[0] if self.resting else ""
+
+
+class AddressTable:
+    """Owned by whoever schedules, who tells it every event."""
+
+    def __init__(self) -> None:
+        self._turns: dict[str, _Turn] = {}
+        self._by_prefix: dict[int, dict[int, _Turn]] = {}
+        """The same, by how many bits their subnets have for hosts, and by the bits before those."""
+        self._awaited: dict[str, _Turn] = {}
+        """In which line a task stands, by its id."""
+        self._emptier: dict[_Turn, None] = {}
+        """Those with a line where an address may be free."""
+
+    # -- what the scheduler decides
+
+    def room(self, seen: Snapshot, references: Sequence[NetworkReference], wanted: int) -> tuple[int, NetworkReference]:
+        """Return for how many tasks, up to `wanted`, all these networks have an address, and the one that has least."""
+        scarcest = references[0]
+        for reference in references:
+            if reference.network_id not in BUILT_IN:
+                turn = self._turn(seen, reference.network_id)
+                if (free := 0 if turn is None else turn.prepare(seen, wanted)) < wanted:
+                    wanted, scarcest = free, reference
+        return wanted, scarcest
+
+    def give(self, task: Task, network_ids: Sequence[str]) -> tuple[str, ...]:
+        """Return the addresses of one of the tasks that `room` was found for."""
+        return tuple([self._turns[id].give(task.id) for id in network_ids])
+
+    def refuse(self, seen: Snapshot, reference: NetworkReference, tasks: Sequence[Task]) -> str:
+        """Put tasks in line for a network that has no room; return why they wait."""
+        network, turn = seen.find(Network, reference.network_id), self._turn(seen, reference.network_id)
+        if network is None or turn is None:
+            return f"network {reference.network_name} was removed"
+        for task in tasks:
+            self._leave_line(task.id)
+            turn.line[task.id] = None
+            self._awaited[task.id] = turn
+        return no_address_on(network)
+
+    def take_back(self, task: Task) -> None:
+        """The addresses that the task was to have were not written."""
+        self._settle(task)
+        self._free(task.addresses)
+
+    def is_in_line(self, task_id: str) -> bool:
+        return task_id in self._awaited
+
+    @property
+    def has_news(self) -> bool:
+        """Whether `next_in_line` may have somebody."""
+        return bool(self._emptier)
+
+    def next_in_line(self, seen: Snapshot) -> list[str]:
+        """Take as many tasks out of the lines as addresses have become free, and return their ids."""
+        ids: list[str] = []
+        for turn in list(self._emptier):
+            # It stays news until the addresses are gone: those who are let in may find no node.
+            following = list(islice(turn.line, turn.prepare(seen, len(turn.line))))
+            if not following:
+                del self._emptier[turn]
+            ids += following
+        for id in ids:
+            self._leave_line(id)
+        return ids
+
+    # -- what the store says
+
+    def task_changed(self, old: Task | None, new: Task | None) -> None:
+        """Take one step of a task, either side None when it was created or deleted."""
+        if not self._turns:
+            return
+        task = new or old
+        if task is not None and (new is None or new.state is not TaskState.PENDING or not new.is_wanted):
+            self._leave_line(task.id)
+        if new is not None and new.addresses and (old is None or not old.addresses):
+            self._settle(new)
+        if old is not None and (new is None or new.state.is_terminal):
+            self._free(addresses_held(old))
+
+    def other_changed(self, event: Event) -> None:
+        """Take one step of a network, a service or an attachment."""
+        claims = KIND_NAMED[event.kind].claims
+        if not self._turns or claims is None:
+            return
+        if not isinstance(event.object, Network):
+            had = () if event.old is None else claims(event.old)
+            has = () if event.action == "delete" else claims(event.object)
+            self._free([address for address in had if address not in has])
+        elif event.action == "delete" and (turn := self._turns.pop(event.object.id, None)) is not None:
+            bits, prefix = _prefix_of(event.object)
+            if self._by_prefix[bits].get(prefix) is turn:
+                del self._by_prefix[bits][prefix]
+
+    # -- within
+
+    def _turn(self, seen: Snapshot, network_id: str) -> _Turn | None:
+        network = seen.find(Network, network_id)
+        if network is None:
+            return None
+        turn = self._turns.get(network_id)
+        if turn is None:
+            turn = self._turns[network_id] = _Turn(seen, network)
+            bits, prefix = _prefix_of(network)
+            self._by_prefix.setdefault(bits, {})[prefix] = turn
+        return turn
+
+    def _turns_of(self, address: str) -> list[_Turn]:
+        """Return the turn that gives an address: two, while the end of a network before it is still to be told."""
+        number = number_of(address)
+        found = (turns.get(number >> bits) for bits, turns in self._by_prefix.items())
+        return [t for t in found if t is not None and number in t.hosts.span and number not in t.hosts.reserved]
+
+    def _settle(self, task: Task) -> None:
+        for address in task.addresses:
+            for turn in self._turns_of(address):
+                if turn.given.get(address) == task.id:
+                    del turn.given[address]
+
+    def _free(self, addresses: Sequence[str]) -> None:
+        for address in addresses:
+            for turn in self._turns_of(address):
+                turn.rest(address)
+                if turn.line:
+                    self._emptier[turn] = None
+
+    def _leave_line(self, task_id: str) -> None:
+        if (turn := self._awaited.pop(task_id, None)) is not None:
+            del turn.line[task_id]
+
+
+def _prefix_of(network: Network) -> tuple[int, int]:
+    address, _, length = network.subnets[0].subnet.partition("/")
+    bits = 32 - int(length)
+    return bits, number_of(address) >> bits

@@ -1,0 +1,67 @@
+"""The addresses of one network that may be handed out, as numbers (pure)."""
+
+from functools import lru_cache
+from ipaddress import IPv4Address, IPv4Network
+from typing import Final, NamedTuple
+from zlib import crc32
+
+from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.proto.model.objects import Network
+
+NETWORKS_KEPT: Final = 8_192
+
+NO_ADDRESS: Final = "no address is left on network"
+MAKE_ROOM: Final = "Scale a service on it down, or move services to a larger one: `pyswarm network create --subnet …`."
+
+
+class Hosts(NamedTuple):
+    """Those of `span` but for the `reserved`: the gateway and the auxiliary addresses."""
+
+    span: range
+    reserved: frozenset[int]
+
+    @property
+    def capacity(self) -> int:
+        return len(self.span) - sum(number in self.span for number in self.reserved)
+
+
+def hosts_of(network: Network) -> Hosts:
+    subnet = network.subnets[0]
+    return _hosts(subnet.subnet, subnet.ip_range, (subnet.gateway, *subnet.aux_addresses.values()))
+
+
+@lru_cache(maxsize=NETWORKS_KEPT)
+def _hosts(subnet: str, ip_range: str, reserved: tuple[str, ...]) -> Hosts:
+    whole, part = IPv4Network(subnet), IPv4Network(ip_range or subnet)
+    first = max(int(whole.network_address) + 1, int(part.network_address))
+    last = min(int(whole.broadcast_address) - 1, int(part.broadcast_address))
+    return Hosts(range(first, last + 1), frozenset(int(IPv4Address(address)) for address in reserved))
+
+
+def text_of(number: int) -> str:
+    """As `str(IPv4Address(number))`, in a third of its time: it is done for each task that is placed."""
+    return f"{number >> 24}.{number >> 16 & 255}.{number >> 8 & 255}.{number & 255}"
+
+
+def number_of(address: str) -> int:
+    """Return the number of an address that the allocator has written."""
+    return int.from_bytes(map(int, address.split(".")), "big")
+
+
+def address_for(seen: Snapshot, network: Network, name: str) -> str:
+    """Return a free address for what is called `name`, "" when the network is full.
+
+    The search begins at a place in the upper half that follows from the name. So what is made again gets the address
+    that its clients remember, and what is new hardly ever the one of another that has just gone.
+    """
+    span, reserved = hosts_of(network)
+    start = len(span) - 1 - crc32(name.casefold().encode()) % max(1, len(span) // 2)
+    for step in range(len(span)):
+        number = span[(start - step) % len(span)]
+        if number not in reserved and not seen.holder_of(address := text_of(number)):
+            return address
+    return ""
+
+
+def no_address_on(network: Network) -> str:
+    return f"{NO_ADDRESS} {network.spec.name} ({hosts_of(network).capacity:,} in {network.subnets[0].subnet})"

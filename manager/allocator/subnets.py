@@ -1,0 +1,191 @@
+"""Give new networks their subnets: those that were named, or the lowest free ones of the cluster's pools (pure).
+
+A container cannot reach what lies in the subnet of one of its networks, so a subnet that a node has a route to is
+passed over. No two networks overlap, going ones included: an address alone says which network it is of.
+"""
+
+from bisect import bisect_left, insort
+from collections.abc import Iterable, Iterator
+from functools import cached_property, lru_cache
+from hashlib import sha256
+from ipaddress import IPv4Address, IPv4Network, IPv6Network, ip_network
+from itertools import count
+from typing import Final, NamedTuple
+
+from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.proto.codec.network_address import twin_of
+from pyswarm.proto.codec.subnet_text import AnySubnet, parse_subnet
+from pyswarm.proto.errors import AlreadyExists, InvalidArgument, ResourceExhausted
+from pyswarm.proto.model.networks import DEFAULT_ADDRESS_POOLS, DEFAULT_SUBNET_SIZE, NetworkSpec, Subnet
+from pyswarm.proto.model.objects import Network
+from pyswarm.proto.model.spec import ClusterSpec
+
+FIRST_VNI: Final = 4097
+"""Docker gives 4096 to its ingress network, and counts on."""
+
+TEXTS_KEPT: Final = 16_384
+
+_IPV6: Final = 1 << 128
+"""Added to the numbers of IPv6 addresses, so that one ordered list holds the subnets of both families."""
+
+
+class _Span(NamedTuple):
+    """Addresses from `first` to `last`, and who has them."""
+
+    first: int
+    last: int
+    told: str = ""
+
+
+class _Spans:
+    """Spans of which none overlaps another, in order."""
+
+    def __init__(self, spans: Iterable[_Span]) -> None:
+        """Subnets overlap only by lying in each other: of such the largest is kept."""
+        self._spans: list[_Span] = []
+        for span in sorted(spans, key=lambda span: (span.first, -span.last, span.told)):
+            if not self._spans or span.first > self._spans[-1].last:
+                self._spans.append(span)
+
+    def add(self, span: _Span) -> None:
+        insort(self._spans, span)
+
+    def touching(self, span: _Span) -> _Span | None:
+        """Return the last of those that overlap `span`."""
+        before = bisect_left(self._spans, (span.last + 1,)) - 1
+        return self._spans[before] if before >= 0 and self._spans[before].last >= span.first else None
+
+
+class Allotment(NamedTuple):
+    subnets: tuple[Subnet, ...]
+    vni: int
+    warnings: tuple[str, ...]
+
+
+class Subnets:
+    """What is free in one view, less what was allotted since: one decision may make many networks."""
+
+    def __init__(self, seen: Snapshot) -> None:
+        self._seen = seen
+        networks = list(seen.all(Network))
+        self._taken = _Spans(_held(each.subnet, network) for network in networks for each in network.subnets)
+        vnis = {network.vni for network in networks}
+        self._vnis = (vni for vni in count(FIRST_VNI) if vni not in vnis)
+        spec = seen.cluster.spec if seen.cluster is not None else ClusterSpec()
+        self._pools = [parse_subnet(text) for text in spec.default_address_pools or DEFAULT_ADDRESS_POOLS]
+        self._size = spec.subnet_size or DEFAULT_SUBNET_SIZE
+        self._free = self._best_first()
+        self._free6 = self._free_in(ula_prefix(seen.cluster.id if seen.cluster is not None else ""), 64)
+
+    def reserve(self, spec: NetworkSpec) -> None:
+        """Take the subnets that `spec` names; raise AlreadyExists for one that overlaps another network's."""
+        for named in spec.subnets:
+            span = _span(parse_subnet(named.subnet), f"{named.subnet} of network {spec.name}")
+            if (other := self._taken.touching(span)) is not None:
+                raise AlreadyExists(
+                    f"network {spec.name}: subnet {named.subnet} overlaps {other.told}",
+                    remedy="Name another subnet, or none to have a free one chosen.",
+                )
+            self._taken.add(span)
+
+    def allot(self, spec: NetworkSpec) -> Allotment:
+        """Return the subnets of a network whose named ones are reserved.
+
+        Raises ResourceExhausted when the pools are used up, InvalidArgument when its two subnets do not go together.
+        """
+        named = {subnet.version: (subnet, each) for each in spec.subnets if (subnet := parse_subnet(each.subnet))}
+        subnet, wish = named.get(4) or (self._choose(self._free, spec), Subnet())
+        gateway = str(IPv4Address(wish.gateway) if wish.gateway else subnet[1])
+        subnets = [Subnet(str(subnet), wish.ip_range, gateway, wish.aux_addresses)]
+        if spec.ipv6:
+            subnet6 = named[6][0] if 6 in named else self._choose(self._free6, spec)
+            if subnet6.num_addresses < subnet.num_addresses:
+                raise InvalidArgument(
+                    f"network {spec.name}: {subnet6} has fewer addresses than {subnet}, and each needs one of it",
+                    remedy="Give a larger subnet for IPv6: /64 is usual.",
+                )
+            subnets.append(Subnet(str(subnet6), gateway=twin_of(gateway, subnet=str(subnet), subnet6=str(subnet6))))
+        return Allotment(tuple(subnets), next(self._vnis), self._warnings(spec, subnet))
+
+    def _warnings(self, spec: NetworkSpec, subnet: AnySubnet) -> tuple[str, ...]:
+        other = self._routed.touching(_span(subnet))
+        if other is None:
+            return ()
+        return (
+            f"network {spec.name}: subnet {subnet} overlaps {other.told}; containers on the network cannot reach what "
+            "has an address of the subnet there. If they have to, give it another subnet.",
+        )
+
+    def _choose(self, free: Iterator[AnySubnet], spec: NetworkSpec) -> AnySubnet:
+        subnet = next(free, None)
+        if subnet is None:
+            raise ResourceExhausted(
+                f"network {spec.name}: no subnet of /{self._size} is left in {', '.join(map(str, self._pools))}",
+                remedy="Remove unused networks (`pyswarm network prune`), or name a subnet outside the pools.",
+            )
+        self._taken.add(_span(subnet, f"{subnet} of network {spec.name}"))
+        return subnet
+
+    def _best_first(self) -> Iterator[AnySubnet]:
+        """Yield free subnets that no node has a route to; then those under a route to a whole pool, as a company's
+        network has it; and last those in which nodes have addresses or neighbours."""
+        for pool in self._pools:
+            yield from self._free_in(pool, self._size, self._routed)
+        for pool in self._pools:
+            narrow = _Spans(span for span in self._routes if span.last - span.first + 1 < pool.num_addresses)
+            yield from self._free_in(pool, self._size, narrow)
+        for pool in self._pools:
+            yield from self._free_in(pool, self._size)
+
+    def _free_in(self, pool: AnySubnet, length: int, avoided: _Spans | None = None) -> Iterator[AnySubnet]:
+        first, last, _ = _span(pool)
+        size = 1 << pool.max_prefixlen - length
+        while first <= last:
+            span = _Span(first, first + size - 1)
+            other = self._taken.touching(span) or (avoided.touching(span) if avoided is not None else None)
+            if other is None:
+                yield type(pool)((first % _IPV6, length))
+            first = (max(span.last, other.last if other is not None else 0) // size + 1) * size
+
+    @cached_property
+    def _routed(self) -> _Spans:
+        return _Spans(self._routes)
+
+    @cached_property
+    def _routes(self) -> list[_Span]:
+        """What nodes have routes to, and their own addresses."""
+        told: dict[str, str] = {}
+        for node in self._seen.nodes():
+            name, path = node.description.hostname or node.id, node.description.data_path
+            for text in path.routed if path is not None else ():
+                if text not in told:
+                    told[text] = f"{text}, which node {name} has a route to"
+            for address in (node.status.addr, path.address if path is not None else ""):
+                told.setdefault(address, f"{address}, the address of node {name}")
+        return [_span(subnet, words) for text, words in told.items() if (subnet := _read(text)) is not None]
+
+
+def ula_prefix(cluster_id: str) -> IPv6Network:
+    """Return the cluster's own /48 of unique local addresses: 40 bits that no other is likely to have (RFC 4193)."""
+    return IPv6Network((b"\xfd" + sha256(cluster_id.encode()).digest()[:5] + bytes(10), 48))
+
+
+def _held(text: str, network: Network) -> _Span:
+    going = ", which was removed and lets go of it when its last tasks have ended" if network.is_going else ""
+    subnet = _read(text)
+    assert subnet is not None, "stored subnets were written here"
+    return _span(subnet, f"{text} of network {network.spec.name}{going}")
+
+
+def _span(subnet: AnySubnet, told: str = "") -> _Span:
+    first = int(subnet.network_address) + (0 if isinstance(subnet, IPv4Network) else _IPV6)
+    return _Span(first, first + (1 << subnet.max_prefixlen - subnet.prefixlen) - 1, told)
+
+
+@lru_cache(maxsize=TEXTS_KEPT)
+def _read(text: str) -> AnySubnet | None:
+    """Return None for what is neither a subnet nor an address: nodes may say anything."""
+    try:
+        return ip_network(text, strict=False)
+    except ValueError:
+        return None

@@ -1,0 +1,50 @@
+"""Which networks there are, and who is on one (pure)."""
+
+from collections.abc import Iterator
+
+from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.manager.tasks.placement import is_lost
+from pyswarm.proto.model.objects import Attachment, Network, Revision, Service, Task
+from pyswarm.proto.model.spec import TaskSpec
+from pyswarm.proto.model.states import TaskState
+
+
+def present_networks(seen: Snapshot) -> Iterator[Network]:
+    """Yield the networks that people know of, by id: not those that are going."""
+    return (network for network in seen.all(Network) if not network.is_going)
+
+
+def networks_of(seen: Snapshot, template: TaskSpec) -> list[Network]:
+    """Return the stored networks that a template names and that are still there, in its order."""
+    return [network for each in template.networks if (network := seen.find(Network, each.network_id)) is not None]
+
+
+def tasks_on(seen: Snapshot, network_id: str) -> Iterator[Task]:
+    """Yield the tasks whose revision names the network, those that wait or have ended too, service by service."""
+    versions: dict[str, set[int]] = {}
+    for revision in seen.found_by(Revision, "network", network_id):
+        versions.setdefault(revision.service_id, set()).add(revision.spec_version)
+    for service_id, named in versions.items():
+        yield from (task for task in seen.tasks_of_service(service_id) if task.spec_version in named)
+
+
+def live_tasks_on(seen: Snapshot, network_id: str) -> Iterator[Task]:
+    """Yield the tasks that are on the network to stay, by their revision or connected by hand."""
+    connected = (seen.task(each.container_id) for each in seen.found_by(Attachment, "network", network_id))
+    for tasks in (connected, tasks_on(seen, network_id)):
+        # Those of a service that was removed are about to be told to stop.
+        yield from (t for t in tasks if t is not None and t.is_live and seen.service(t.service_id) is not None)
+
+
+def is_used(seen: Snapshot, network: Network) -> bool:
+    """Whether something keeps a network from being removed."""
+    if network.spec.config_only:
+        return bool(seen.ids_by(Network, "base", network.spec.name.casefold()))
+    return bool(seen.ids_by(Service, "network", network.id)) or any(True for _ in live_tasks_on(seen, network.id))
+
+
+def may_still_run(seen: Snapshot, task: Task) -> bool:
+    """Whether a task needs its networks: it has not ended and its node is not lost, or it may still get a node."""
+    if task.state < TaskState.ASSIGNED:
+        return task.is_wanted
+    return not task.state.is_terminal and not is_lost(seen.node(task.node_id))

@@ -1,0 +1,162 @@
+"""The Networks service: decode, ask a pure function what to change, have it written, encode. All runs on the leader.
+
+Workers call it for the people at their machines. A worker is shown the networks that are attachable or have containers
+on it, and has a say over its own containers alone.
+"""
+
+import asyncio
+from collections.abc import Callable
+from typing import Any, TypeVar
+
+from pyswarm.manager.allocator.users import is_used
+from pyswarm.manager.api.selection import find_networks, one_network
+from pyswarm.manager.api.turns import encode_in_turns
+from pyswarm.manager.dispatcher.networks import whole_news
+from pyswarm.manager.orchestrator.attachments import connect, disconnect
+from pyswarm.manager.orchestrator.network_ends import prune_networks, remove_network
+from pyswarm.manager.orchestrator.network_references import awaits_upgrade, check_networks_known
+from pyswarm.manager.orchestrator.networks import create_network
+from pyswarm.manager.raft.port import Consensus
+from pyswarm.manager.store.changes import Plan
+from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.manager.store.store import Store
+from pyswarm.manager.store.writer import Writer
+from pyswarm.proto.codec.messages import from_message, to_message
+from pyswarm.proto.codec.problems import raise_if_any
+from pyswarm.proto.codec.validate_network import TAKEN_NAMES, validate_network
+from pyswarm.proto.codec.validate_references import alias_problems
+from pyswarm.proto.entropy import Entropy
+from pyswarm.proto.errors import FailedPrecondition, NotFound
+from pyswarm.proto.model.network_views import NetworkNews
+from pyswarm.proto.model.networks import NetworkSpec
+from pyswarm.proto.model.objects import Attachment, Network, Task
+from pyswarm.proto.model.states import Role
+from pyswarm.proto.rpc.identity import current_caller
+from pyswarm.proto.v1 import networks_pb2 as pb
+from pyswarm.proto.v1 import networks_pb2_grpc, types_pb2
+
+Told = TypeVar("Told")
+
+
+class NetworksServicer(networks_pb2_grpc.NetworksServicer):
+    """Serves the Networks API of one manager."""
+
+    def __init__(self, *, store: Store, writer: Writer, consensus: Consensus, entropy: Entropy) -> None:
+        self._store = store
+        self._writer = writer
+        self._consensus = consensus
+        self._entropy = entropy
+
+    async def CreateNetwork(self, request: pb.CreateNetworkRequest, context: Any) -> pb.CreateNetworkResponse:
+        spec = from_message(request.spec, NetworkSpec)
+        validate_network(spec)
+        version, plan, warnings = await self._write(
+            lambda seen: create_network(seen, spec, new_id=self._entropy.new_id)
+        )
+        made = plan.written(Network, version)
+        assert made is not None
+        return pb.CreateNetworkResponse(network=to_message(made, types_pb2.Network), warnings=warnings)
+
+    async def ListNetworks(self, request: pb.ListNetworksRequest, context: Any) -> Any:
+        await self._consensus.read_barrier()
+        seen, worker = self._store.view, _calling_worker()
+
+        def look() -> tuple[list[Network], list[str], list[NetworkNews]]:
+            found = find_networks(seen, request.ids, _shown_to(seen, worker))
+            used = [network.id for network in found if is_used(seen, network)]
+            return found, used, [_view(seen, network) for network in found] if request.with_views else []
+
+        # It walks over the tasks of networks: nothing to keep the event loop waiting for.
+        networks, used_ids, views = await asyncio.to_thread(look)
+        return await encode_in_turns(
+            pb.ListNetworksResponse(used_ids=used_ids, awaits_upgrade=awaits_upgrade(seen), version=seen.version),
+            networks=(to_message(network, types_pb2.Network) for network in networks),
+            views=(to_message(view, pb.NetworkNews) for view in views),
+        )
+
+    async def RemoveNetwork(self, request: pb.RemoveNetworkRequest, context: Any) -> pb.RemoveNetworkResponse:
+        _refuse_built_in(request.id, "removed")
+        await self._write(lambda seen: (remove_network(seen, one_network(seen, request.id)), None))
+        return pb.RemoveNetworkResponse()
+
+    async def PruneNetworks(self, request: pb.PruneNetworksRequest, context: Any) -> pb.PruneNetworksResponse:
+        _, _, names = await self._write(lambda seen: prune_networks(seen, request.ids))
+        return pb.PruneNetworksResponse(names=names)
+
+    async def ConnectContainer(self, request: pb.ConnectContainerRequest, context: Any) -> types_pb2.Attachment:
+        _refuse_built_in(request.network, "connected to by hand")
+        raise_if_any("container", alias_problems(request.aliases))
+        worker = _calling_worker()
+
+        def decide(seen: Snapshot) -> tuple[Plan, None]:
+            check_networks_known(seen)
+            network, task = _network_and_task(seen, request.network, request.container_id, worker)
+            return connect(seen, network, task, aliases=request.aliases, address=request.address), None
+
+        version, plan, _ = await self._write(decide)
+        made = plan.written(Attachment, version)
+        assert made is not None
+        return to_message(made, types_pb2.Attachment)
+
+    async def DisconnectContainer(
+        self, request: pb.DisconnectContainerRequest, context: Any
+    ) -> pb.DisconnectContainerResponse:
+        _refuse_built_in(request.network, "left by hand")
+        worker = _calling_worker()
+        await self._write(
+            lambda seen: (
+                disconnect(seen, *_network_and_task(seen, request.network, request.container_id, worker)),
+                None,
+            )
+        )
+        return pb.DisconnectContainerResponse()
+
+    async def _write(self, decide: Callable[[Snapshot], tuple[Plan, Told]]) -> tuple[int, Plan, Told]:
+        """Commit a plan, and return what was to be told with it. Each depends on networks that it does not change."""
+        told: list[Told] = []
+
+        def decided(seen: Snapshot) -> Plan:
+            plan, more = decide(seen)
+            told.append(more)
+            return plan
+
+        async with self._writer.one_by_one():
+            version, plan = await self._writer.update(decided)
+        return version, plan, told[-1]
+
+
+def _calling_worker() -> str | None:
+    """Return the id of the worker that calls, None for a manager or its administrator."""
+    caller = current_caller()
+    return None if caller.is_local or caller.role is Role.MANAGER else caller.node_id
+
+
+def _shown_to(seen: Snapshot, worker: str | None) -> Callable[[Network], bool]:
+    if worker is None:
+        return lambda _: True
+    revisions = (seen.revision_of(task) for task in seen.tasks_of_node(worker) if not task.state.is_terminal)
+    here = {each.network_id for revision in revisions if revision for each in revision.task_template.networks}
+    return lambda network: network.spec.attachable or network.id in here
+
+
+def _view(seen: Snapshot, network: Network) -> NetworkNews:
+    return NetworkNews(id=network.id) if network.spec.config_only else whole_news(seen, network)
+
+
+def _network_and_task(seen: Snapshot, network: str, container_id: str, worker: str | None) -> tuple[Network, Task]:
+    task = seen.task(container_id)
+    # A worker is not told whether another node has such a container.
+    if task is None or worker not in (None, task.node_id):
+        raise NotFound(
+            f"no such container{'' if worker is None else ' on this node'}: {container_id}",
+            remedy="Name the container of a task: `pyswarm container ls` lists those of a node.",
+        )
+    return one_network(seen, network, _shown_to(seen, worker)), task
+
+
+def _refuse_built_in(name: str, done: str) -> None:
+    if name in TAKEN_NAMES:
+        raise FailedPrecondition(
+            f"{name} is a pre-defined network and cannot be {done}",
+            remedy="Name one that was made with `pyswarm network create`.",
+        )

@@ -1,0 +1,119 @@
+"""What networks have to do with how a task, a service or a node is, and what would help (pure).
+
+Which nodes cannot carry a network is a filter's verdict (verdicts.py). Here are addresses, networks that are full, and
+what nodes say keeps packets from their way.
+"""
+
+from collections.abc import Iterable, Sequence
+from typing import Final
+
+from msgspec import Struct
+
+from pyswarm.manager.allocator.hosts import MAKE_ROOM, no_address_on
+from pyswarm.manager.allocator.users import networks_of, tasks_on
+from pyswarm.manager.explain.verdicts import node_name
+from pyswarm.manager.store.kinds import addresses_held
+from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.manager.tasks.carrying import Need, stored_ids, why_not_carried
+from pyswarm.manager.tasks.placement import is_lost
+from pyswarm.proto.codec.network_address import twin_of
+from pyswarm.proto.model.objects import Attachment, Network, Node, Service, Task
+from pyswarm.proto.model.spec import TaskSpec
+from pyswarm.proto.model.states import PublishMode, TaskState
+
+TROUBLES_MAX: Final = 10
+"""Told at once: a port that a firewall closes is the trouble of every node."""
+
+
+class Findings(Struct, frozen=True):
+    facts: tuple[str, ...] = ()
+    remedies: tuple[str, ...] = ()
+
+    def __add__(self, other: "Findings") -> "Findings":
+        return Findings(self.facts + other.facts, tuple(dict.fromkeys(self.remedies + other.remedies)))
+
+
+def networks_of_task(seen: Snapshot, task: Task) -> Findings:
+    """Return a task's networks and addresses, what keeps it from one, and the troubles of its node."""
+    revision = seen.revision_of(task)
+    if revision is None:
+        return Findings()
+    template, verb = revision.task_template, "was on" if task.state.is_terminal else "on"
+    addresses = dict(zip(stored_ids(template.networks), task.addresses, strict=False))
+    facts = [
+        f"{verb} network {each.network_name}{_at(seen, each.network_id, addresses.get(each.network_id, ''), 'at')}"
+        for each in template.networks
+    ]
+    connected = [each for each in seen.found_by(Attachment, "node", task.node_id) if each.container_id == task.id]
+    for each in connected:
+        if (network := seen.find(Network, each.network_id)) is not None:
+            facts.append(f"connected by hand to network {network.spec.name}{_at(seen, network.id, each.address, 'at')}")
+    is_concerned = not task.state.is_terminal and (task.addresses or connected or revision.ports)
+    node = seen.node(task.node_id) if is_concerned else None
+    return Findings(tuple(facts)) + _full(seen, template, (task,)) + _troubles([node] if node is not None else [])
+
+
+def networks_of_service(seen: Snapshot, service: Service, tasks: Sequence[Task]) -> Findings:
+    """Return a service's networks and virtual addresses, which are full, and the troubles of the nodes it concerns."""
+    template = service.spec.task_template
+    virtual = {each.network_id: each.address for each in service.virtual_addresses}
+    facts = [
+        f"on network {each.network_name}"
+        + _at(seen, each.network_id, virtual.get(each.network_id, ""), "with the virtual address")
+        for each in template.networks
+    ]
+    nodes: Iterable[Node | None] = ()
+    if any(port.publish_mode is PublishMode.INGRESS for port in service.ports):
+        nodes = seen.nodes()  # any of them may take its connections
+    elif stored_ids(template.networks):
+        nodes = map(seen.node, sorted({task.node_id for task in tasks if task.is_live}))
+    return Findings(tuple(facts)) + _full(seen, template, tasks) + _troubles(n for n in nodes if n is not None)
+
+
+def networks_of_node(node: Node) -> Findings:
+    """Return why a node that knows networks carries none, and its troubles."""
+    lacks = why_not_carried(node, Need.OVERLAY) if node.description.data_path is not None else ""
+    return Findings((f"takes no tasks with networks: {lacks}",) if lacks else ()) + _troubles([node])
+
+
+def _at(seen: Snapshot, network_id: str, address: str, word: str) -> str:
+    if not address:
+        return ""
+    network = seen.find(Network, network_id)
+    if network is None or len(network.subnets) < 2:
+        return f" {word} {address}"
+    twin = twin_of(address, subnet=network.subnets[0].subnet, subnet6=network.subnets[1].subnet)
+    return f" {word} {address} and {twin}"
+
+
+def _full(seen: Snapshot, template: TaskSpec, tasks: Sequence[Task]) -> Findings:
+    """Return who holds the addresses of the networks that these tasks wait for."""
+    reasons = {task.status.err for task in tasks if task.is_live and task.state is TaskState.PENDING}
+    found = Findings()
+    for network in networks_of(seen, template):
+        if no_address_on(network) in reasons:
+            found += _holders(seen, network)
+    return found
+
+
+def _holders(seen: Snapshot, network: Network) -> Findings:
+    holding = [task for task in tasks_on(seen, network.id) if addresses_held(task)]
+    services = sum(bool(service.virtual_addresses) for service in seen.found_by(Service, "network", network.id))
+    connected = len(seen.ids_by(Attachment, "network", network.id))
+    by_hand = f", {connected} containers that were connected by hand" if connected else ""
+    facts = [f"network {network.spec.name} is full: {len(holding)} tasks{by_hand} and {services} services are on it"]
+    remedies = [f"Make room on network {network.spec.name}: the tasks then start by themselves. {MAKE_ROOM}"]
+    down = [node for task in holding if (node := seen.node(task.node_id)) is not None and is_lost(node)]
+    if down:
+        facts.append(f"{len(down)} of those tasks are on nodes that are down, and keep their addresses: they may run")
+        remedies.append(f"Remove a node that does not come back: `pyswarm node rm {node_name(down[0])}`.")
+    return Findings(tuple(facts), tuple(remedies))
+
+
+def _troubles(nodes: Iterable[Node]) -> Findings:
+    # What a node said before it fell silent is no longer known to be so.
+    found = [(node, trouble) for node in nodes if not is_lost(node) for trouble in node.status.network_troubles]
+    facts = [f"node {node_name(node)}: {trouble.what}" for node, trouble in found[:TROUBLES_MAX]]
+    if len(found) > TROUBLES_MAX:
+        facts.append(f"nodes have {len(found) - TROUBLES_MAX} more troubles with their network")
+    return Findings(tuple(facts), tuple(trouble.remedy for _, trouble in found[:TROUBLES_MAX] if trouble.remedy))

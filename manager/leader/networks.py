@@ -1,0 +1,48 @@
+"""Delete going networks and the attachments of containers that have ended, while this manager leads.
+
+Follows networks and attachments, and of all tasks and nodes only those that something waits for.
+"""
+
+import asyncio
+
+from pyswarm.manager.orchestrator.network_ends import tidy
+from pyswarm.manager.store.store import Overrun, Selector, Store
+from pyswarm.manager.store.writer import Writer
+from pyswarm.proto.errors import NotLeader, Unavailable, VersionTooOld
+from pyswarm.proto.log import get_logger
+
+log = get_logger(__name__)
+
+RETRY_SECONDS = 0.5
+
+REST_SECONDS = 0.1
+"""Between two looks: each walks over the tasks of the going networks, which may end by thousands."""
+
+
+async def tidy_networks(store: Store, writer: Writer) -> None:
+    """Run until cancelled."""
+    while True:
+        try:
+            await _round(store, writer)
+        except (Overrun, VersionTooOld):
+            log.debug("fell behind the store: looking at networks again")
+        except (NotLeader, Unavailable) as error:
+            # Cancelled soon if leadership is lost; otherwise a quorum is missing for the moment.
+            log.warning("what is left of networks could not be deleted", reason=error.message)
+            await asyncio.sleep(RETRY_SECONDS)
+
+
+async def _round(store: Store, writer: Writer) -> None:
+    """Delete what can go, or else return when something may have changed that."""
+    seen = store.view
+    plan, awaited = tidy(seen)
+    if plan.changes:
+        await writer.write_batch(plan.changes)
+        log.info("decided", changes=len(plan.changes), why=plan.why)
+        return
+    selectors = [Selector("task", "id", task.id) for task in awaited]
+    selectors += [Selector("node", "id", task.node_id) for task in awaited if task.node_id]
+    with store.watch_after(seen.version, ("network", "attachment"), selectors=selectors) as commits:
+        await commits.next_batch()
+    if awaited:
+        await asyncio.sleep(REST_SECONDS)

@@ -1,0 +1,111 @@
+"""Decide what connecting a task's container to a network by hand, and disconnecting it, changes (pure).
+
+The attachment is the container's alone: the task that takes its place does not have it.
+"""
+
+from collections.abc import Sequence
+
+from pyswarm.manager.allocator.hosts import MAKE_ROOM, address_for, hosts_of, no_address_on
+from pyswarm.manager.orchestrator.network_ends import container_name
+from pyswarm.manager.store.changes import Create, Delete, Expect, Plan
+from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.manager.tasks.carrying import Need, why_not_carried
+from pyswarm.proto.codec.subnet_text import parse_address, parse_subnet
+from pyswarm.proto.errors import AlreadyExists, FailedPrecondition, InvalidArgument, ResourceExhausted
+from pyswarm.proto.model.networks import HOST, NONE
+from pyswarm.proto.model.objects import Attachment, Network, Task
+from pyswarm.proto.model.states import TaskState
+
+
+def attachment_id(container_id: str, network_id: str) -> str:
+    """Return the id that follows from both: of two requests at once the store takes one."""
+    return f"{container_id}.{network_id}"
+
+
+def connect(seen: Snapshot, network: Network, task: Task, *, aliases: Sequence[str] = (), address: str = "") -> Plan:
+    """Give the container of a running task a place on an attachable network, at `address` if there is one.
+
+    Raises FailedPrecondition, AlreadyExists, InvalidArgument, ResourceExhausted.
+    """
+    name = container_name(seen, task)
+    _check_connectable(seen, network, task, name)
+    address = _wished(seen, network, address) if address else address_for(seen, network, name)
+    if not address:
+        raise ResourceExhausted(no_address_on(network), remedy=MAKE_ROOM)
+    attachment = Attachment(
+        id=attachment_id(task.id, network.id),
+        network_id=network.id,
+        node_id=task.node_id,
+        container_id=task.id,
+        name=name,
+        address=address,
+        aliases=tuple(dict.fromkeys(aliases)),
+    )
+    changes = (Expect("network", network.id, network.version), Create(attachment))
+    return Plan(changes, why=f"{name} was connected to network {network.spec.name}")
+
+
+def disconnect(seen: Snapshot, network: Network, task: Task) -> Plan:
+    """Raises FailedPrecondition unless the container was connected by hand."""
+    name, told = container_name(seen, task), network.spec.name
+    attachment = seen.find(Attachment, attachment_id(task.id, network.id))
+    if attachment is not None:
+        delete = Delete("attachment", attachment.id, attachment.version)
+        return Plan((delete,), why=f"{name} was disconnected from network {told}")
+    if network.id in _own_networks(seen, task):
+        raise FailedPrecondition(
+            f"container {name} is on network {told} because its service is",
+            remedy=f"Take the service off it: `pyswarm service update --network-rm {told} {name.partition('.')[0]}`.",
+        )
+    raise FailedPrecondition(
+        f"container {name} is not connected to network {told}",
+        remedy=f"`pyswarm network inspect {told}` lists those that are.",
+    )
+
+
+def _own_networks(seen: Snapshot, task: Task) -> list[str]:
+    revision = seen.revision_of(task)
+    return [each.network_id for each in revision.task_template.networks] if revision is not None else []
+
+
+def _check_connectable(seen: Snapshot, network: Network, task: Task, name: str) -> None:
+    told, own, node = network.spec.name, _own_networks(seen, task), seen.node(task.node_id)
+    by_service = f"`pyswarm service update --network-add {told} {name.partition('.')[0]}`"
+    if not network.spec.attachable:
+        raise FailedPrecondition(
+            f"network {told} is not manually attachable",
+            remedy=f"Put the whole service on it, {by_service}, or use a network that was made with --attachable.",
+        )
+    if node is None or not task.is_wanted or not TaskState.STARTING <= task.state <= TaskState.RUNNING:
+        raise FailedPrecondition(
+            f"container {name} does not run, or is about to stop", remedy="Connect the one that takes its place."
+        )
+    if network.id in own or seen.find(Attachment, attachment_id(task.id, network.id)) is not None:
+        raise AlreadyExists(
+            f"container {name} is on network {told} already",
+            remedy="To give it another address or other aliases, disconnect it first.",
+        )
+    if alone := next((id for id in own if id in (HOST, NONE)), ""):
+        raise FailedPrecondition(
+            f"container {name} is on network {alone}, which goes with no other",
+            remedy=f"Take its service off {alone} first.",
+        )
+    if why_not := why_not_carried(node, Need.ENCRYPTION if network.spec.is_encrypted else Need.OVERLAY):
+        host = node.description.hostname or node.id
+        raise FailedPrecondition(
+            f"node {host} cannot carry network {told}: {why_not}", remedy=f"`pyswarm doctor` on {host} says what helps."
+        )
+
+
+def _wished(seen: Snapshot, network: Network, text: str) -> str:
+    """Return an address that somebody has named. It may lie outside the network's range, where no task ever gets it."""
+    address, subnet, told = parse_address(text), parse_subnet(network.subnets[0].subnet), network.spec.name
+    if address not in subnet or address in (subnet.network_address, subnet.broadcast_address):
+        raise InvalidArgument(
+            f"{text} is no address of a host on network {told}", remedy=f"Give one from {subnet[1]} to {subnet[-2]}."
+        )
+    if int(address) in hosts_of(network).reserved or seen.holder_of(str(address)):
+        raise AlreadyExists(
+            f"address {address} is already in use on network {told}", remedy="Give another, or none to get a free one."
+        )
+    return str(address)

@@ -1,0 +1,92 @@
+"""Find the networks that a service names (pure): their ids are filled in when it is written, as for secrets."""
+
+from typing import Final
+
+from msgspec.structs import replace
+
+from pyswarm.manager.allocator.users import networks_of, present_networks
+from pyswarm.manager.store.changes import Change, Update
+from pyswarm.manager.store.formats import SINCE, NotUpgradedYet
+from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, NotFound
+from pyswarm.proto.model.networks import BUILT_IN, NetworkReference
+from pyswarm.proto.model.objects import Network, Revision, Service
+from pyswarm.proto.model.spec import ServiceSpec
+
+SHORT_ID_LENGTH: Final = 12
+"""What lists show of an id. Less is taken for a name: a network that is missing must not turn out to be another."""
+
+
+def awaits_upgrade(seen: Snapshot) -> bool:
+    """Whether a manager is left that could not read a network."""
+    return seen.cluster is not None and seen.cluster.format < SINCE["Network"]
+
+
+def check_networks_known(seen: Snapshot) -> None:
+    """Raise NotUpgradedYet while `awaits_upgrade`."""
+    if awaits_upgrade(seen):
+        raise NotUpgradedYet("networks are new, and not all managers know them yet")
+
+
+def with_networks(seen: Snapshot, spec: ServiceSpec, *, is_rollback: bool = False) -> ServiceSpec:
+    """Return the spec with the ids and names of its networks, sorted by name.
+
+    Raises NotFound, FailedPrecondition for a rollback whose network is gone, InvalidArgument, NotUpgradedYet.
+    """
+    template = spec.task_template
+    if not template.networks:
+        return spec
+    check_networks_known(seen)
+    found: dict[str, NetworkReference] = {}
+    for wish in template.networks:
+        reference = _resolved(seen, spec.name, wish, is_rollback=is_rollback)
+        if found.setdefault(reference.network_name, reference) is not reference:
+            raise InvalidArgument(
+                f"service {spec.name}: it is on network {reference.network_name} twice",
+                remedy="Name each network once, with all of its aliases.",
+            )
+    return replace(spec, task_template=replace(template, networks=tuple(found[name] for name in sorted(found))))
+
+
+def networks_taken_back(seen: Snapshot, service: Service, spec: ServiceSpec) -> tuple[Snapshot, tuple[Change, ...]]:
+    """Return what brings back the going networks of an earlier spec that the service's tasks have not left yet, and
+    the view with that. A deploy prunes a network before it is known whether the update away from it succeeds."""
+    going = [n for n in networks_of(seen, spec.task_template) if n.is_going and not seen.named(Network, n.spec.name)]
+    if not going:
+        return seen, ()
+    live = {task.revision_id for task in seen.tasks_of_service(service.id) if task.is_live}
+    needed = [network for network in going if not live.isdisjoint(seen.ids_by(Revision, "network", network.id))]
+    back = tuple(Update(replace(network, is_going=False)) for network in needed)
+    return seen.with_changes(back, version=seen.version + 1), back
+
+
+def _resolved(seen: Snapshot, service: str, wish: NetworkReference, *, is_rollback: bool) -> NetworkReference:
+    name = wish.network_name or wish.network_id
+    if name in BUILT_IN:
+        return replace(wish, network_id=name, network_name=name)
+    network = _meant(seen, wish.network_id, name)
+    if network is None and is_rollback:
+        raise FailedPrecondition(
+            f"service {service} was on network {name} before, which has been removed",
+            remedy=f"Create it again, then roll back: `pyswarm network create {name}`.",
+        )
+    if network is None:
+        raise NotFound(
+            f"service {service} uses network {name}, which does not exist",
+            remedy=f"Create it first: `pyswarm network create {name}`.",
+        )
+    if network.spec.config_only:
+        raise InvalidArgument(
+            f"service {service}: network {name} only holds a configuration, and takes no containers",
+            remedy=f"Make a network of it: `pyswarm network create --config-from {name} NAME`.",
+        )
+    return replace(wish, network_id=network.id, network_name=network.spec.name)
+
+
+def _meant(seen: Snapshot, id: str, name: str) -> Network | None:
+    """Return the network with this id or, if that has gone, the one that is called so now."""
+    for network in (seen.find(Network, id), seen.named(Network, name), seen.find(Network, name)):
+        if network is not None and not network.is_going:
+            return network
+    alike = [n for n in present_networks(seen) if n.id.startswith(name)] if len(name) >= SHORT_ID_LENGTH else []
+    return alike[0] if len(alike) == 1 else None

@@ -1,0 +1,110 @@
+"""Decide what creating networks changes (pure). A network never changes; how it ends is network_ends.py's matter.
+
+Specs come in validated (proto/codec/validate_network.py); names and subnets are judged here.
+"""
+
+from collections.abc import Sequence
+from typing import Final
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from pyswarm.manager.allocator.subnets import Subnets
+from pyswarm.manager.orchestrator.network_references import check_networks_known
+from pyswarm.manager.orchestrator.slots import NewId
+from pyswarm.manager.store.changes import Change, Create, Plan, Update
+from pyswarm.manager.store.kinds import YES, name_key
+from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.proto.errors import AlreadyExists, InvalidArgument, NotFound
+from pyswarm.proto.model.networks import BRIDGE, ENCRYPTED_OPTION, MTU_OPTION, OVERLAY, NetworkSpec
+from pyswarm.proto.model.objects import Network
+
+OPTIONS_HEEDED: Final = frozenset({ENCRYPTED_OPTION, MTU_OPTION})
+
+
+class NetworkStep(Struct, frozen=True):
+    """What becomes of one network, and the word for that."""
+
+    network: Network
+    action: str
+    changes: tuple[Change, ...] = ()
+    warnings: tuple[str, ...] = ()
+
+
+def create_network(seen: Snapshot, spec: NetworkSpec, *, new_id: NewId) -> tuple[Plan, tuple[str, ...]]:
+    """Return the plan and its warnings. Raises AlreadyExists when the name is taken, and as `new_networks` does."""
+    if (there := seen.named(Network, spec.name)) is not None:
+        raise AlreadyExists(
+            f"a network called {there.spec.name} already exists",
+            remedy=f"Choose another name, or remove it first: `pyswarm network rm {there.spec.name}`.",
+        )
+    (step,) = new_networks(seen, (spec,), new_id=new_id)
+    return Plan(step.changes, why=f"network {spec.name} was created"), step.warnings
+
+
+def new_networks(seen: Snapshot, wishes: Sequence[NetworkSpec], *, new_id: NewId) -> list[NetworkStep]:
+    """Return a step for each of the networks, whose names are free. One that is going with the same spec comes back.
+
+    Raises NotUpgradedYet, NotFound for a configuration that is missing, and what `Subnets` raises.
+    """
+    if not wishes:
+        return []
+    check_networks_known(seen)
+    specs = [configured(seen, wish) for wish in wishes]
+    going: dict[str, list[Network]] = {}
+    for network in seen.found_by(Network, "going", YES):
+        going.setdefault(network.spec.name, []).append(network)
+    back = [next((n for n in going.get(spec.name, ()) if not differing(n.spec, spec)), None) for spec in specs]
+    subnets = Subnets(seen)
+    # All that are named first: one that is chosen must not take theirs.
+    for spec, old in zip(specs, back, strict=True):
+        if old is None and not spec.config_only:
+            subnets.reserve(spec)
+    return [_step(spec, old, subnets, new_id) for spec, old in zip(specs, back, strict=True)]
+
+
+def configured(seen: Snapshot, spec: NetworkSpec) -> NetworkSpec:
+    """Return the spec with what its configuration network says. Raises NotFound, InvalidArgument."""
+    if not spec.config_from:
+        return spec
+    base = seen.named(Network, spec.config_from) or seen.find(Network, spec.config_from)
+    if base is None or not base.spec.config_only:
+        raise NotFound(
+            f"network {spec.name}: there is no configuration network {spec.config_from}",
+            remedy=f"Create it first: `pyswarm network create --config-only {spec.config_from}`.",
+        )
+    given = base.spec
+    if given.is_encrypted and spec.driver == BRIDGE:
+        raise InvalidArgument(
+            f"network {spec.name}: {given.name} asks for encryption, which a bridge network cannot have",
+            remedy="Use overlay.",
+        )
+    return replace(
+        spec,
+        config_from=given.name,
+        subnets=given.subnets,
+        options=given.options,
+        ipam_options=given.ipam_options,
+        ipv6=given.ipv6,
+    )
+
+
+def differing(one: NetworkSpec, other: NetworkSpec) -> list[str]:
+    """Return the names of the members in which two specs mean something else."""
+    one, other = (replace(s, name=name_key(s.name), driver=s.driver or OVERLAY) for s in (one, other))
+    return [name for name in one.__struct_fields__ if getattr(one, name) != getattr(other, name)]
+
+
+def _step(spec: NetworkSpec, old: Network | None, subnets: Subnets, new_id: NewId) -> NetworkStep:
+    if old is not None:
+        return NetworkStep(old, "created", (Update(replace(old, is_going=False)),))
+    network, warnings = Network(id=new_id(), spec=spec), _unheeded(spec)
+    if not spec.config_only:
+        allotted = subnets.allot(spec)
+        network, warnings = replace(network, subnets=allotted.subnets, vni=allotted.vni), warnings + allotted.warnings
+    return NetworkStep(network, "created", (Create(network),), warnings)
+
+
+def _unheeded(spec: NetworkSpec) -> tuple[str, ...]:
+    names = sorted((spec.options.keys() - OPTIONS_HEEDED) | spec.ipam_options.keys())
+    return (f"network {spec.name}: these options are kept, and have no effect: {', '.join(names)}",) if names else ()

@@ -1,0 +1,74 @@
+"""Decide what becomes of a stack's networks when it is deployed, pruned or removed (pure).
+
+A network belongs to the stack that made it, by its label. One that exists is used as it is, whoever made it.
+"""
+
+from collections.abc import Iterable, Sequence
+
+from msgspec.structs import replace
+
+from pyswarm.manager.allocator.users import present_networks
+from pyswarm.manager.orchestrator.network_ends import container_name, listed, removed_network
+from pyswarm.manager.orchestrator.networks import NetworkStep, configured, differing, new_networks
+from pyswarm.manager.orchestrator.slots import NewId
+from pyswarm.manager.store.kinds import name_key
+from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.proto.errors import InvalidArgument
+from pyswarm.proto.model.networks import NetworkSpec
+from pyswarm.proto.model.objects import STACK_LABEL, Attachment, Network, Service
+
+
+def networks_of_stack(seen: Snapshot, stack: str) -> list[Network]:
+    """Return the networks that a stack has made, by name."""
+    found = [network for network in present_networks(seen) if network.spec.labels.get(STACK_LABEL) == stack]
+    return sorted(found, key=lambda network: network.spec.name)
+
+
+def apply_networks(seen: Snapshot, stack: str, wishes: Sequence[NetworkSpec], *, new_id: NewId) -> list[NetworkStep]:
+    """Return a step for each network of a stack. Raises InvalidArgument for two of one name, and as `new_networks`."""
+    specs: dict[str, NetworkSpec] = {}
+    for wish in wishes:
+        spec = replace(wish, labels={**wish.labels, STACK_LABEL: stack})
+        if differing(specs.setdefault(name_key(spec.name), spec), spec):
+            raise InvalidArgument(f"stack {stack} has two networks called {spec.name}", remedy="Rename one of them.")
+    there = {key: network for key in specs if (network := seen.named(Network, key)) is not None}
+    made = iter(new_networks(seen, [spec for key, spec in specs.items() if key not in there], new_id=new_id))
+    return [_unchanged(seen, there[key], spec) if key in there else next(made) for key, spec in specs.items()]
+
+
+def drop_networks(seen: Snapshot, networks: Iterable[Network]) -> list[NetworkStep]:
+    """Remove networks, but for those that something else uses; `seen` has the stack's services as they will be."""
+    return [
+        NetworkStep(network, "kept", warnings=(f"network {network.spec.name} stays: it is in use by {users}",))
+        if (users := _users(seen, network))
+        else NetworkStep(network, "removed", removed_network(seen, network))
+        for network in networks
+    ]
+
+
+def _unchanged(seen: Snapshot, network: Network, wish: NetworkSpec) -> NetworkStep:
+    present, wished = (_without_stack(spec) for spec in (network.spec, configured(seen, wish)))
+    if not (members := differing(present, wished)):
+        return NetworkStep(network, "unchanged")
+    warning = (
+        f"network {network.spec.name} exists, and stays as it is, although the stack says otherwise of: "
+        f"{', '.join(members)}. To have that, give it another name, or remove it with its services and deploy again."
+    )
+    if wished.is_encrypted and not present.is_encrypted:
+        warning += " Until then it is not encrypted."
+    return NetworkStep(network, "unchanged", warnings=(warning,))
+
+
+def _without_stack(spec: NetworkSpec) -> NetworkSpec:
+    return replace(spec, labels={key: value for key, value in spec.labels.items() if key != STACK_LABEL})
+
+
+def _users(seen: Snapshot, network: Network) -> str:
+    """Return who stays on a network, "" for nobody. Tasks whose service has left it are on their way out."""
+    if services := sorted(service.spec.name for service in seen.found_by(Service, "network", network.id)):
+        return listed("service", services)
+    if made := [each.spec.name for each in seen.found_by(Network, "base", name_key(network.spec.name))]:
+        return listed("network", made)
+    connected = (seen.task(each.container_id) for each in seen.found_by(Attachment, "network", network.id))
+    staying = [task for task in connected if task is not None and task.is_live and seen.service(task.service_id)]
+    return listed("task", [container_name(seen, task) for task in staying]) if staying else ""

@@ -1,0 +1,61 @@
+"""What a task's networks ask of its node, and in which words a node lacks it (pure).
+
+The scheduler's filter and connecting a container by hand both ask here, so that they never disagree.
+"""
+
+from collections.abc import Container, Sequence
+from enum import IntEnum
+from typing import Final
+
+from pyswarm.proto.model.networks import BRIDGE, BUILT_IN, NetworkReference
+from pyswarm.proto.model.objects import Node
+
+TOO_OLD: Final = "runs a version without overlay networks"
+NO_OVERLAY: Final = "no overlay networks"
+NO_ENCRYPTION: Final = "cannot encrypt (no WireGuard)"
+
+LACKS_CHARACTERS_MAX: Final = 160
+"""Of what a node says that it lacks: it is stored with each task that waits."""
+
+
+class Need(IntEnum):
+    """Each includes those before it."""
+
+    NOTHING = 0
+    VERSION = 1
+    """For `host` and `none`: an agent that knows no networks would put the task on its bridge."""
+    OVERLAY = 2
+    ENCRYPTION = 3
+
+
+def stored_ids(references: Sequence[NetworkReference]) -> tuple[str, ...]:
+    """Return the ids of the networks on which tasks have addresses, in their order."""
+    return tuple([each.network_id for each in references if each.network_id not in BUILT_IN])
+
+
+def need_of(references: Sequence[NetworkReference], encrypted: Container[str]) -> Need:
+    """Return what these networks ask of a node; `encrypted` holds the ids of those that are."""
+    need = Need.NOTHING
+    for reference in references:
+        id = reference.network_id
+        if id in encrypted:
+            return Need.ENCRYPTION
+        if id != BRIDGE:
+            need = Need.VERSION if id in BUILT_IN else Need.OVERLAY
+    return need
+
+
+def why_not_carried(node: Node, need: Need) -> str:
+    """Return what the node lacks, "" for nothing."""
+    path = node.description.data_path
+    if need is Need.NOTHING:
+        return ""
+    if path is None:
+        return TOO_OLD
+    if need is Need.VERSION:
+        return ""
+    if not path.has_overlay:
+        return f"{NO_OVERLAY} ({path.lacks[:LACKS_CHARACTERS_MAX]})" if path.lacks else NO_OVERLAY
+    if not node.number:
+        return f"{NO_OVERLAY} (it has no number in the data path yet)"
+    return NO_ENCRYPTION if need is Need.ENCRYPTION and not path.public_key else ""

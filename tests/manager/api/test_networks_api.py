@@ -1,0 +1,258 @@
+"""The Networks service and the leader's loops together: from a request to tasks with addresses, and back to nothing."""
+
+import asyncio
+from collections.abc import AsyncIterator, Callable
+from typing import Any
+
+import pytest
+from lib.builders import a_cluster, a_node, a_service_spec, with_overlay
+from lib.patience import PATIENCE_SECONDS
+from msgspec.structs import replace
+
+from pyswarm.manager.api.control import ControlServicer
+from pyswarm.manager.api.networks import NetworksServicer
+from pyswarm.manager.explain.happenings import happenings
+from pyswarm.manager.leader.loop import lead
+from pyswarm.manager.raft.fake import SingleNodeConsensus
+from pyswarm.manager.store.changes import Create, Update
+from pyswarm.manager.store.formats import FORMAT, NotUpgradedYet
+from pyswarm.manager.store.store import Store
+from pyswarm.manager.store.writer import Writer
+from pyswarm.proto.clock import SYSTEM_CLOCK
+from pyswarm.proto.codec.messages import to_message
+from pyswarm.proto.entropy import SYSTEM_ENTROPY
+from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, NotFound
+from pyswarm.proto.model.networks import NetworkSpec, Subnet
+from pyswarm.proto.model.objects import STACK_LABEL, Network, Task, TaskStatus
+from pyswarm.proto.model.states import Role, TaskState
+from pyswarm.proto.rpc.access import rule_of
+from pyswarm.proto.rpc.identity import Caller, set_caller
+from pyswarm.proto.v1 import control_pb2, types_pb2
+from pyswarm.proto.v1 import networks_pb2 as pb
+
+ADMINISTRATOR = Caller(is_local=True)
+
+
+class Manager:
+    def __init__(self) -> None:
+        self.store = Store()
+        consensus = SingleNodeConsensus(self.store)
+        self.writer = Writer(consensus, self.store, clock=SYSTEM_CLOCK, entropy=SYSTEM_ENTROPY)
+        self.parts: dict[str, Any] = {
+            "store": self.store, "writer": self.writer, "consensus": consensus, "entropy": SYSTEM_ENTROPY,
+        }  # fmt: skip
+        self.control = ControlServicer(clock=SYSTEM_CLOCK, **self.parts)
+        self.networks = NetworksServicer(**self.parts)
+
+    async def create(self, name: str, **of_spec: Any) -> types_pb2.Network:
+        spec = to_message(NetworkSpec(name, **of_spec), types_pb2.NetworkSpec)
+        return (await self.networks.CreateNetwork(pb.CreateNetworkRequest(spec=spec), None)).network
+
+    async def listed(self, caller: Caller = ADMINISTRATOR, **asked: Any) -> pb.ListNetworksResponse:
+        set_caller(caller)
+        return pb.ListNetworksResponse.FromString(
+            await self.networks.ListNetworks(pb.ListNetworksRequest(**asked), None)
+        )
+
+    async def run(self, name: str, replicas: int = 1, **of_spec: Any) -> list[Task]:
+        """Create a service, and return its tasks once the scheduler has decided on all of them."""
+        spec = to_message(a_service_spec(name, replicas=replicas, **of_spec), types_pb2.ServiceSpec)
+        id = (await self.control.CreateService(control_pb2.CreateServiceRequest(spec=spec), None)).id
+        await self.until(lambda: sum(bool(t.node_id or t.status.err) for t in self.tasks(id)) == replicas)
+        return self.tasks(id)
+
+    def tasks(self, service_id: str) -> list[Task]:
+        return list(self.store.view.tasks_of_service(service_id))
+
+    def task(self, id: str) -> Task:
+        found = self.store.view.task(id)
+        assert found is not None
+        return found
+
+    async def report(self, task: Task, state: TaskState) -> None:
+        await self.writer.write([Update(replace(self.task(task.id), status=TaskStatus(state=state)))])
+
+    async def until(self, holds: Callable[[], object]) -> None:
+        _, commits = self.store.view_and_watch()
+        with commits:
+            async with asyncio.timeout(PATIENCE_SECONDS):
+                while not holds():
+                    await commits.next_batch()
+
+    def events(self) -> list[tuple[str, str]]:
+        told = [h for commit in self.store.history() for h in happenings(commit.events, commit.snapshot)]
+        return [(h.action, h.attributes["name"]) for h in told if h.type == "network"]
+
+
+@pytest.fixture
+async def manager() -> AsyncIterator[Manager]:
+    made = Manager()
+    places = [with_overlay(a_node(f"n{n}", version=0), n) for n in (1, 2)]
+    await made.writer.write([Create(replace(a_cluster(version=0), format=FORMAT)), *map(Create, places)])
+    leading = asyncio.create_task(lead(clock=SYSTEM_CLOCK, **made.parts))
+    yield made
+    leading.cancel()
+    with pytest.raises(asyncio.CancelledError):
+        await leading
+
+
+def worker(node_id: str) -> Caller:
+    return Caller(node_id=node_id, role=Role.WORKER)
+
+
+def names(answer: pb.ListNetworksResponse) -> list[str]:
+    return [network.spec.name for network in answer.networks]
+
+
+async def test_a_service_on_a_network_has_tasks_with_addresses_that_its_view_shows(manager: Manager):
+    made = await manager.create("net")
+    await manager.create("idle")
+    await manager.create("settings", config_only=True)
+    tasks = await manager.run("web", 3, networks=("net",))
+    assert [task.addresses for task in tasks] == [("10.0.0.2",), ("10.0.0.3",), ("10.0.0.4",)]
+    answer = await manager.listed(with_views=True)
+    assert (names(answer), answer.used_ids) == (["idle", "net", "settings"], [made.id])
+    assert [len(view.endpoints) for view in answer.views] == [0, 3, 0]
+    assert names(await manager.listed(ids=[made.id[:6], "IDLE"])) == ["net", "idle"]
+
+
+async def test_networks_that_are_created_at_once_get_a_subnet_each(manager: Manager):
+    made = await asyncio.gather(*(manager.create(f"net{n}") for n in range(20)))
+    assert len({network.subnets[0].subnet for network in made}) == len({network.vni for network in made}) == 20
+
+
+async def test_the_leader_deletes_a_going_network_when_its_last_task_has_ended(manager: Manager):
+    made = await manager.create("net")
+    first, second = await manager.run("web", 2, networks=("net",))
+    await manager.control.RemoveService(control_pb2.RemoveServiceRequest(id="web"), None)
+    await manager.networks.RemoveNetwork(pb.RemoveNetworkRequest(id="net"), None)
+    assert names(await manager.listed()) == []
+    await manager.until(lambda: not any(task.is_wanted for task in manager.tasks(first.service_id)))
+    await manager.report(second, TaskState.SHUTDOWN)
+    assert manager.store.view.find(Network, made.id) is not None
+    await manager.report(first, TaskState.SHUTDOWN)
+    await manager.until(lambda: not manager.store.view.count("network"))
+    assert manager.events() == [("create", "net"), ("remove", "net")]
+
+
+async def test_a_task_on_a_full_network_starts_by_itself_when_a_virtual_address_is_given_up(manager: Manager):
+    await manager.create("net", subnets=(Subnet("10.9.0.0/29"),))
+    await manager.run("idle", 0, networks=("net",))
+    *_, last = await manager.run("web", 4, networks=("net",))
+    assert (last.node_id, last.status.err) == ("", "no address is left on network net (5 in 10.9.0.0/29)")
+    await manager.control.RemoveService(control_pb2.RemoveServiceRequest(id="idle"), None)
+    await manager.until(lambda: manager.task(last.id).addresses)
+
+
+async def test_a_worker_finds_an_attachable_network_that_it_has_no_task_on(manager: Manager):
+    await manager.create("open", attachable=True)
+    await manager.create("closed")
+    (task,) = await manager.run("web", networks=("closed",), constraints=("node.id==n1",))
+    assert names(await manager.listed(worker(task.node_id))) == ["closed", "open"]
+    assert names(await manager.listed(worker("n2"))) == ["open"]
+    with pytest.raises(NotFound):
+        await manager.listed(worker("n2"), ids=["closed"])
+    allowed = [m.name for m in pb.DESCRIPTOR.services_by_name["Networks"].methods if _admits_workers(m.name)]
+    assert allowed == ["ListNetworks", "ConnectContainer", "DisconnectContainer"]
+
+
+def _admits_workers(method: str) -> bool:
+    return rule_of(f"/pyswarm.v1.Networks/{method}").admits(worker("n1"))
+
+
+async def test_a_worker_connects_its_own_containers_alone_and_the_attachment_ends_with_the_task(manager: Manager):
+    await manager.create("open", attachable=True)
+    (task,) = await manager.run("web", constraints=("node.id==n1",))
+    await manager.report(task, TaskState.RUNNING)
+    request = pb.ConnectContainerRequest(network="open", container_id=task.id, aliases=["www"])
+    set_caller(worker("n2"))
+    with pytest.raises(NotFound, match="on this node"):
+        await manager.networks.ConnectContainer(request, None)
+    set_caller(worker("n1"))
+    made = await manager.networks.ConnectContainer(request, None)
+    assert (made.name, made.node_id, made.aliases) == (f"web.1.{task.id}", "n1", ["www"])
+    set_caller(worker("n2"))
+    with pytest.raises(NotFound, match="on this node"):
+        await manager.networks.DisconnectContainer(
+            pb.DisconnectContainerRequest(network="open", container_id=task.id), None
+        )
+    await manager.report(task, TaskState.FAILED)
+    await manager.until(lambda: not manager.store.view.count("attachment"))
+    assert manager.events() == [("create", "open"), ("connect", "open"), ("disconnect", "open")]
+
+
+async def test_what_the_client_did_not_check_is_checked_here(manager: Manager):
+    with pytest.raises(InvalidArgument, match="macvlan"):
+        await manager.create("net", driver="macvlan")
+    with pytest.raises(InvalidArgument, match="macvlan"):
+        await manager.control.ApplyStack(a_stack(driver="macvlan"), None)
+    with pytest.raises(FailedPrecondition, match="pre-defined"):
+        await manager.networks.RemoveNetwork(pb.RemoveNetworkRequest(id="host"), None)
+    with pytest.raises(InvalidArgument, match="alias"):
+        await manager.networks.ConnectContainer(pb.ConnectContainerRequest(network="net", aliases=["a b"]), None)
+
+
+def a_stack(**of_network: Any) -> control_pb2.ApplyStackRequest:
+    spec = a_service_spec("shop_web", labels={STACK_LABEL: "shop"}, networks=("shop_default",))
+    return control_pb2.ApplyStackRequest(
+        name="shop",
+        services=[to_message(spec, types_pb2.ServiceSpec)],
+        networks=[to_message(NetworkSpec("shop_default", **of_network), types_pb2.NetworkSpec)],
+    )
+
+
+async def test_a_plan_shows_a_stacks_networks_and_where_its_tasks_cannot_go(manager: Manager):
+    plan = await manager.control.PlanStack(a_stack(options={"encrypted": "", "colour": "red"}), None)
+    assert [(each.kind, each.name, each.action) for each in plan.others] == [("network", "shop_default", "created")]
+    assert plan.services[0].tasks[0].why_not == "no suitable node (cannot encrypt (no WireGuard) on 2 nodes)"
+    assert plan.warnings == ["network shop_default: these options are kept, and have no effect: colour"]
+    assert not manager.store.view.count("network")
+
+
+async def test_who_watches_a_stack_hears_of_its_networks_alone(manager: Manager):
+    watch = manager.control.Watch(control_pb2.WatchRequest(kinds=["network"], stack="shop"), None)
+    await anext(watch)
+    await manager.create("other")
+    deployed = await manager.control.ApplyStack(a_stack(), None)
+    assert [(event.kind, event.id) for event in (await anext(watch)).events] == [("network", deployed.changes[0].id)]
+    await watch.aclose()  # type: ignore[attr-defined]
+
+
+async def test_services_that_are_written_together_get_a_virtual_address_each(manager: Manager):
+    await manager.create("net", subnets=(Subnet("10.9.0.0/29"),))
+    specs = [
+        to_message(a_service_spec(f"s{n}", replicas=0, networks=("net",)), types_pb2.ServiceSpec) for n in range(6)
+    ]
+
+    async def requests() -> AsyncIterator[control_pb2.WriteRequest]:
+        creations = [control_pb2.CreateServiceRequest(spec=spec) for spec in specs]
+        yield control_pb2.WriteRequest(writes=[control_pb2.ClusterWrite(create_service=each) for each in creations])
+
+    (answer,) = [each async for each in manager.control.Write(requests(), None)]
+    assert [result.error.code for result in answer.results] == [""] * 5 + ["resource-exhausted"]
+    assert len({service.virtual_addresses for service in manager.store.view.services()}) == 5
+
+
+async def test_nothing_with_networks_is_taken_before_the_last_manager_is_upgraded():
+    manager = Manager()
+    await manager.writer.write([Create(a_cluster(version=0))])
+    assert (await manager.listed()).awaits_upgrade
+    with pytest.raises(NotUpgradedYet, match="networks are new"):
+        await manager.create("net")
+    with pytest.raises(NotUpgradedYet, match="networks are new"):
+        await manager.run("web", networks=("host",))
+    for method in (manager.control.PlanStack, manager.control.ApplyStack):
+        with pytest.raises(NotUpgradedYet, match="networks are new"):
+            await method(a_stack(), None)
+    plain = a_stack()
+    del plain.networks[:], plain.services[0].task_template.networks[:]
+    assert [change.action for change in (await manager.control.ApplyStack(plain, None)).changes] == ["created"]
+
+
+async def test_a_backup_keeps_networks_and_who_holds_which_address(manager: Manager):
+    await manager.create("net")
+    (task,) = await manager.run("web", networks=("net",))
+    restored = Store()
+    restored.restore(*manager.store.backup())
+    assert restored.view.named(Network, "net") == manager.store.view.named(Network, "net")
+    assert restored.view.holder_of("10.0.0.2") == task.id
