@@ -1,11 +1,13 @@
 """`pyswarm init`: make this node the first manager of a new cluster."""
 
 import asyncio
+from typing import Any
 
 import click
 
 from pyswarm.cli.client.addresses import advertise_address, listen_address, machine_addresses
 from pyswarm.cli.client.daemon import ensure_running
+from pyswarm.cli.client.data_path import data_path_address, network_settings
 from pyswarm.cli.client.run import run
 from pyswarm.cli.client.supervisor import ask
 from pyswarm.cli.commands.shared import say
@@ -13,17 +15,23 @@ from pyswarm.cli.flags.types import AVAILABILITY, DURATION
 from pyswarm.cli.noun import Command
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.cli.view.membership import how_to_unlock, initialized, only_manager
-from pyswarm.proto.errors import FailedPrecondition, SwarmError
+from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, SwarmError
 from pyswarm.proto.model.states import Availability
 
 INIT_TIMEOUT_SECONDS = 90.0
 QUORUM_SECONDS = 5.0
 """How long the managers may take to show that they have a quorum."""
 
+_POSITIVE = click.IntRange(min=1)
+
 
 @click.command(cls=Command, help="Make this node the first manager of a new cluster.")
 @click.option("--advertise-addr", default="", metavar="IP|INTERFACE", help="Address that other nodes shall use")
 @click.option("--listen-addr", default="0.0.0.0", metavar="IP|INTERFACE", help="Address to listen on (0.0.0.0)")
+@click.option("--data-path-addr", default="", metavar="IP|INTERFACE", help="Address for packets between containers")
+@click.option("--data-path-port", type=_POSITIVE, metavar="PORT", help="UDP port for packets between containers (4789)")
+@click.option("--default-addr-pool", multiple=True, metavar="CIDR", help="Where networks get subnets from (10.0.0.0/8)")
+@click.option("--default-addr-pool-mask-length", type=_POSITIVE, metavar="N", help="Size of those subnets (20)")
 @click.option("--force-new-cluster", is_flag=True, help="The other managers are lost: go on with this one alone")
 @click.option("--autolock", is_flag=True, help="Managers need an unlock key whenever they are started")
 @click.option("--availability", type=AVAILABILITY, default="active", help="Whether this node gets tasks (active)")
@@ -35,6 +43,10 @@ def init(
     settings: Settings,
     advertise_addr: str,
     listen_addr: str,
+    data_path_addr: str,
+    data_path_port: int | None,
+    default_addr_pool: tuple[str, ...],
+    default_addr_pool_mask_length: int | None,
     force_new_cluster: bool,
     autolock: bool,
     availability: Availability,
@@ -42,10 +54,17 @@ def init(
     dispatcher_heartbeat: float,
     task_history_limit: int,
 ) -> None:
+    data_path = data_path_address(data_path_addr, machine_addresses())
+    networks = network_settings(default_addr_pool, mask_length=default_addr_pool_mask_length, port=data_path_port)
     if force_new_cluster:
+        if networks:
+            raise InvalidArgument(
+                "address pools and the data path port cannot be changed: --force-new-cluster keeps them",
+                remedy="Leave these flags out.",
+            )
         # The address it has is the one it keeps, unless another is given.
         address = advertise_address(advertise_addr, machine_addresses()) if advertise_addr else ""
-        run(_force_new_cluster(settings, address))
+        run(_force_new_cluster(settings, address, data_path))
         return
     address = advertise_address(advertise_addr, machine_addresses())
     run(
@@ -58,6 +77,8 @@ def init(
             heartbeat_seconds=dispatcher_heartbeat,
             cert_expiry_seconds=cert_expiry,
             task_history_limit=task_history_limit,
+            **data_path,
+            **networks,
         )
     )
 
@@ -83,11 +104,16 @@ async def _init(settings: Settings, *, advertise_addr: str, **options: object) -
         click.echo(f"\n{how_to_unlock(key)}")
 
 
-async def _force_new_cluster(settings: Settings, advertise_addr: str) -> None:
+async def _force_new_cluster(settings: Settings, advertise_addr: str, data_path: dict[str, Any]) -> None:
     await ensure_running(settings)
     await _refuse_with_quorum(settings)
     answer = await ask(
-        settings, "force-new-cluster", timeout_seconds=INIT_TIMEOUT_SECONDS, say=say, advertise_addr=advertise_addr
+        settings,
+        "force-new-cluster",
+        timeout_seconds=INIT_TIMEOUT_SECONDS,
+        say=say,
+        advertise_addr=advertise_addr,
+        **data_path,
     )
     click.echo(only_manager(answer["node_id"], answer["removed"]))
 

@@ -4,6 +4,7 @@ import click
 
 from pyswarm.cli.client.addresses import advertise_address, listen_address, machine_addresses, with_port
 from pyswarm.cli.client.daemon import ensure_running
+from pyswarm.cli.client.data_path import data_path_address
 from pyswarm.cli.client.run import run
 from pyswarm.cli.client.supervisor import ask
 from pyswarm.cli.commands.shared import say
@@ -20,11 +21,18 @@ JOIN_TIMEOUT_SECONDS = 120.0
 @click.option("--token", required=True, metavar="TOKEN", help="Join token: decides the role, proves the right")
 @click.option("--advertise-addr", default="", metavar="IP|INTERFACE", help="Address that other nodes shall use")
 @click.option("--listen-addr", default="0.0.0.0", metavar="IP|INTERFACE", help="Address to listen on (0.0.0.0)")
+@click.option("--data-path-addr", default="", metavar="IP|INTERFACE", help="Address for packets between containers")
 @click.option("--availability", type=AVAILABILITY, default="active", help="Whether this node gets tasks (active)")
 @click.argument("remote", metavar="HOST:PORT")
 @pass_settings
 def join(
-    settings: Settings, token: str, advertise_addr: str, listen_addr: str, availability: Availability, remote: str
+    settings: Settings,
+    token: str,
+    advertise_addr: str,
+    listen_addr: str,
+    data_path_addr: str,
+    availability: Availability,
+    remote: str,
 ) -> None:
     options = {
         "token": token.strip(),
@@ -32,6 +40,7 @@ def join(
         "advertise_addr": advertise_address(advertise_addr, machine_addresses()),
         "listen_addr": listen_address(listen_addr, machine_addresses()),
         "availability": availability.name.lower(),
+        **data_path_address(data_path_addr, machine_addresses()),
     }
     click.echo(joined(run(_join(settings, options))))
 

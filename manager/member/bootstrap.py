@@ -17,8 +17,10 @@ from pyswarm.manager.ca.tokens import first_tokens
 from pyswarm.manager.member.first_manager import certify_first_manager
 from pyswarm.manager.member.initial_objects import initial_objects_file, write_initial_objects
 from pyswarm.manager.sealing.keys import Kek, create_key_file
+from pyswarm.manager.store.formats import FORMAT
 from pyswarm.proto import one_shot
 from pyswarm.proto.clock import SYSTEM_CLOCK, Clock
+from pyswarm.proto.codec.validate import validate_cluster_spec
 from pyswarm.proto.entropy import SYSTEM_ENTROPY, Entropy
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument
 from pyswarm.proto.join_token import root_digest
@@ -53,7 +55,7 @@ def bootstrap(paths: NodePaths, options: dict[str, Any], clock: Clock, entropy: 
     node_id, cluster_id = entropy.new_id(), entropy.new_id()
     unlock_key = entropy.bytes(UNLOCK_KEY_BYTES) if spec.autolock else b""
     objects: list[Object] = [
-        Cluster(id=cluster_id, spec=spec, root_ca=root_ca, unlock_key=unlock_key),
+        Cluster(id=cluster_id, spec=spec, root_ca=root_ca, unlock_key=unlock_key, format=FORMAT),
         Node(
             id=node_id,
             spec=NodeSpec(role=Role.MANAGER, availability=availability),
@@ -90,14 +92,22 @@ def _cluster_spec(options: dict[str, Any]) -> ClusterSpec:
     heartbeat = _number(options, "heartbeat_seconds", default.heartbeat_period_seconds)
     if heartbeat < 0.1:
         raise InvalidArgument(f"a heartbeat of {heartbeat:g} s is too short", remedy="Use at least 100ms.")
-    return ClusterSpec(
+    pools = options.get("default_addr_pools") or []
+    if not isinstance(pools, list) or not all(isinstance(pool, str) for pool in pools):
+        raise InvalidArgument(f"default_addr_pools is no list of subnets: {pools!r}")
+    spec = ClusterSpec(
         task_history_retention_limit=int(
             _number(options, "task_history_limit", float(default.task_history_retention_limit))
         ),
         heartbeat_period_seconds=heartbeat,
         node_cert_expiry_seconds=expiry,
         autolock=options.get("autolock") is True,
+        default_address_pools=tuple(pools),
+        subnet_size=int(_number(options, "subnet_size", 0)),
+        data_path_port=int(_number(options, "data_path_port", 0)),
     )
+    validate_cluster_spec(spec)
+    return spec
 
 
 def _number(options: dict[str, Any], name: str, default: float) -> float:

@@ -25,6 +25,8 @@ from pyswarm.cli.client.addresses import (
 )
 from pyswarm.cli.client.control import ControlClient
 from pyswarm.cli.client.local_socket import is_served
+from pyswarm.cli.commands import init as init_command
+from pyswarm.cli.commands import join as join_command
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, NoLeader, PermissionDenied
 from pyswarm.proto.model.objects import ManagerStatus
 from pyswarm.proto.model.states import Role
@@ -76,6 +78,23 @@ def test_init_prints_dockers_text(pyswarm: Any, pyswarmd: FakeSupervisor, contro
     }
 
 
+def test_init_and_join_pass_on_what_is_said_of_networks(
+    pyswarm: Any, pyswarmd: FakeSupervisor, control: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for command in (init_command, join_command):
+        monkeypatch.setattr(command, "machine_addresses", lambda: [ETH0, ETH1])
+    where = ["--advertise-addr", "eth0", "--data-path-addr", "eth1"]
+    pools = ["--default-addr-pool", "10.20.0.0/16,10.30.0.0/16", "--default-addr-pool", "10.40.0.0/16"]
+
+    pyswarm.ok("init", *where, *pools, "--default-addr-pool-mask-length", "24", "--data-path-port", "7789")
+    born = pyswarmd.asked[-1]
+    pyswarm.ok("join", "--token", "x", *where, "10.0.0.9")
+
+    assert born["default_addr_pools"] == ["10.20.0.0/16", "10.30.0.0/16", "10.40.0.0/16"]
+    assert (born["subnet_size"], born["data_path_port"]) == (24, 7789)
+    assert born["data_path_addr"] == pyswarmd.asked[-1]["data_path_addr"] == ETH1.address
+
+
 def test_docker_swarm_hands_work(pyswarm: Any, pyswarmd: FakeSupervisor, control: Any) -> None:
     assert "Swarm initialized" in pyswarm.ok("swarm", "init", "--advertise-addr", "10.0.0.1")
     assert pyswarm.ok("swarm", "join-token", "-q", "worker") == "SWMTKN-1-d-worker\n"
@@ -116,6 +135,12 @@ def test_join_asks_with_the_whole_address(pyswarm: Any, pyswarmd: FakeSupervisor
         (["join", "--token", "x", "--advertise-addr", "nope", "h"], 1, "neither an IP address nor an interface"),
         (["init", "--advertise-addr", "10.0.0.1:99"], 1, "port 99 cannot be chosen"),
         (["init", "--listen-addr", "x", "--advertise-addr", "10.0.0.1"], 1, '"x" is neither'),
+        (["init", "--data-path-addr", "192.0.2.77"], 1, "this machine has no address 192.0.2.77"),
+        (["init", "--data-path-addr", "lo"], 1, "no address for packets between nodes"),
+        (["init", "--data-path-addr", "10.0.0.1:4789"], 1, "has a port"),
+        (["init", "--data-path-port", "80"], 1, "the data path port is 80"),
+        (["init", "--default-addr-pool", "10.0.0.0/24"], 1, "smaller than one subnet of /20"),
+        (["init", "--force-new-cluster", "--data-path-port", "7789"], 1, "cannot be changed"),
         (["init", "--cert-expiry", "soon"], 125, '"soon" is not a length of time'),
     ],
 )

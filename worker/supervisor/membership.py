@@ -137,7 +137,7 @@ class Membership:
                 remote=asked.remote,
                 raft_id=secrets.token_hex(8),
             )
-            await self._begin(record, say)
+            await self._begin(transitions.with_data_path(record, asked.data_path_addr), say)
             return {"node_id": record.node_id, "role": record.role}
 
     async def force_new_cluster(self, asked: requests.ForceNewCluster, say: Say) -> Answer:
@@ -159,8 +159,9 @@ class Membership:
                 raise
             # The worker knows the managers that are gone: it begins anew with this one.
             await self.daemons.worker.stop()
+            record = transitions.alone(record, advertise_addr=made["advertise_addr"], raft_id=made["raft_id"])
             await self._begin(
-                transitions.alone(record, advertise_addr=made["advertise_addr"], raft_id=made["raft_id"]),
+                transitions.with_data_path(record, asked.data_path_addr),
                 say,
                 remedy=f"This manager is the only one from now on. What it was before is in {self._paths.manager}"
                 "/raft.replaced.",
@@ -302,7 +303,8 @@ class Membership:
     @staticmethod
     def _first_manager(made: Made, asked: requests.Begin, raft_id: str, *, is_new: bool) -> NodeRecord:
         where = {"advertise_addr": asked.advertise_addr, "listen_addr": asked.listen_addr}
-        return transitions.first_manager(made, **where, raft_id=raft_id, is_new=is_new)
+        record = transitions.first_manager(made, **where, raft_id=raft_id, is_new=is_new)
+        return transitions.with_data_path(record, asked.data_path_addr)
 
     async def _begin(self, record: NodeRecord, say: Say, *, remedy: str = NOTHING_KEPT) -> None:
         """Write the record down, and return once the daemons take part in the cluster by it."""

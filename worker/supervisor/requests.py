@@ -4,7 +4,8 @@ Members that an operation does not know are left alone: a newer command may say 
 """
 
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
+from ipaddress import ip_address
 from typing import Any, cast
 
 from pyswarm.proto.errors import InvalidArgument
@@ -26,6 +27,7 @@ class Begin:
     advertise_addr: str
     listen_addr: str
     options: Said
+    data_path_addr: str = field(default="", kw_only=True)
 
 
 class Init(Begin):
@@ -45,9 +47,10 @@ class Join(Begin):
 
 @dataclass(frozen=True)
 class ForceNewCluster:
-    """Make this manager the only one of its cluster."""
+    """Make this manager the only one of its cluster. Without a `data_path_addr` it keeps the one it has."""
 
     options: Said
+    data_path_addr: str = ""
 
 
 @dataclass(frozen=True)
@@ -135,13 +138,13 @@ def read(said: Said) -> Request:
         case "status":
             return Status()
         case "init":
-            return Init(*_where(said), said)
+            return Init(*_where(said), said, data_path_addr=_data_path(said))
         case "restore":
-            return Restore(*_where(said), said)
+            return Restore(*_where(said), said, data_path_addr=_data_path(said))
         case "join":
-            return Join(*_where(said), said, _text(said, "remote"))
+            return Join(*_where(said), said, _text(said, "remote"), data_path_addr=_data_path(said))
         case "force-new-cluster":
-            return ForceNewCluster(said)
+            return ForceNewCluster(said, _data_path(said))
         case "readdress":
             return Readdress(_needed(said, "advertise_addr"))
         case "leave":
@@ -171,6 +174,14 @@ def read(said: Said) -> Request:
 def _where(said: Said) -> tuple[str, str]:
     """Return the address at which others find this node, and the one it listens on."""
     return _text(said, "advertise_addr"), _text(said, "listen_addr") or "0.0.0.0"
+
+
+def _data_path(said: Said) -> str:
+    address = _text(said, "data_path_addr")
+    try:
+        return address and str(ip_address(address))
+    except ValueError as error:
+        raise InvalidArgument(f"data_path_addr is no address: {address!r}") from error
 
 
 def _text(said: Said, name: str) -> str:

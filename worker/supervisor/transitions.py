@@ -68,7 +68,14 @@ def readdressed(record: NodeRecord, address: str) -> NodeRecord:
     """The node is found at another address."""
     own = _itself(record.node_id, address)
     managers = tuple(own if manager.node_id == own.node_id else manager for manager in record.managers)
-    return replace(record, advertise_addr=address, managers=managers)
+    # Packets that were told to take the address that is no more take the new one.
+    data_path_addr = address if record.data_path_addr == record.advertise_addr != "" else record.data_path_addr
+    return replace(record, advertise_addr=address, data_path_addr=data_path_addr, managers=managers)
+
+
+def with_data_path(record: NodeRecord, address: str) -> NodeRecord:
+    """Containers' packets take this address. None at all is no news."""
+    return replace(record, data_path_addr=address or record.data_path_addr)
 
 
 def demoted(record: NodeRecord, promotions: int) -> NodeRecord:

@@ -176,6 +176,13 @@ def test_a_resolver_on_the_machines_loopback_is_not_handed_to_containers() -> No
     assert etc_files.resolv_conf(own, machine) == "nameserver 1.1.1.1\nsearch x\noptions edns0\n"
 
 
+def test_a_container_on_a_network_asks_names_as_they_are_unless_it_wants_otherwise() -> None:
+    machine = "nameserver 10.0.0.2\nsearch lan\noptions ndots:5 edns0\n"
+    for own, options in (([], "edns0 ndots:0"), (["rotate"], "rotate ndots:0"), (["ndots:2"], "ndots:2")):
+        config = pb.ContainerConfig(dns_servers=["127.0.0.11"], dns_options=own)
+        assert etc_files.resolv_conf(config, machine) == f"nameserver 127.0.0.11\nsearch lan\noptions {options}\n"
+
+
 @pytest.mark.parametrize(("machine", "servers"), [
     pytest.param(["127.0.0.1"], ["172.30.0.1"], id="on the machine's loopback, it is reached through the machine"),
     pytest.param(["127.0.0.1", "::1", "10.0.0.2"], ["172.30.0.1", "10.0.0.2"], id="once, in its turn"),

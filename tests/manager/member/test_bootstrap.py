@@ -11,6 +11,7 @@ from pyswarm.manager.ca.tokens import role_of_token
 from pyswarm.manager.member.bootstrap import bootstrap
 from pyswarm.manager.member.initial_objects import initial_objects_file, read_initial_objects
 from pyswarm.manager.sealing.keys import open_key_file
+from pyswarm.manager.store.formats import FORMAT
 from pyswarm.proto.csr import check_issued
 from pyswarm.proto.entropy import SeededEntropy
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, Locked
@@ -71,12 +72,24 @@ def test_nothing_of_an_attempt_that_was_cut_off_gets_into_the_next_one(paths: No
         {"availability": "sometimes"},
         {"task_history_limit": "many"},
         {"cert_expiry_seconds": float("inf")},
+        {"default_addr_pools": "10.0.0.0/8"},
+        {"default_addr_pools": ["10.0.0.0/24"]},
+        {"subnet_size": 33},
+        {"data_path_port": 80},
     ],
 )
 def test_options_that_make_no_sense_make_nothing(paths: NodePaths, options: dict[str, Any]):
     with pytest.raises(InvalidArgument):
         _bootstrap(paths, **options)
     assert not paths.state.exists()
+
+
+def test_a_cluster_is_born_with_its_pools_its_port_and_the_current_format(paths: NodePaths):
+    _bootstrap(paths, default_addr_pools=["10.20.0.0/16", "10.30.0.0/16"], subnet_size=24, data_path_port=7789)
+    cluster, _ = read_initial_objects(initial_objects_file(paths), unlock_key=b"")
+    assert isinstance(cluster, Cluster)
+    assert cluster.spec.default_address_pools == ("10.20.0.0/16", "10.30.0.0/16")
+    assert (cluster.spec.subnet_size, cluster.spec.data_path_port, cluster.format) == (24, 7789, FORMAT)
 
 
 def test_a_machine_that_is_a_node_keeps_its_key(paths: NodePaths):

@@ -17,6 +17,7 @@ from pyswarm.worker.supervisor import requests
         ({"op": "unlock", "key": 5}, "key is no text"),
         ({"op": "readdress"}, "advertise_addr is not given"),
         ({"op": "end-tasks", "seconds": "ten"}, "seconds is no number"),
+        ({"op": "init", "data_path_addr": "eth1"}, "data_path_addr is no address"),
         ({"op": "role", "role": "boss"}, "no such role: boss"),
         ({"op": "managers", "managers": ["m1"]}, "no list of node_id and addr"),
     ],

@@ -36,6 +36,14 @@ def test_a_promoted_node_joins_another_manager_under_a_new_raft_id():
     assert transitions.demoted(promoted, 3) == replace(WORKER, promotions=3, raft_id="r2", managers=MANAGER.managers)
 
 
+def test_the_data_path_address_is_kept_unless_it_is_the_address_that_changes():
+    apart, same = (transitions.with_data_path(MANAGER, each) for each in ("192.168.7.1", MANAGER.advertise_addr))
+    alone = transitions.alone(apart, advertise_addr="10.9.9.9", raft_id="r2")
+    assert transitions.with_data_path(alone, "").data_path_addr == "192.168.7.1"
+    moved = [transitions.readdressed(each, "10.9.9.9").data_path_addr for each in (MANAGER, apart, same)]
+    assert moved == ["", "192.168.7.1", "10.9.9.9"]
+
+
 def test_a_node_at_another_address_is_found_there():
     moved = transitions.readdressed(MANAGER, "10.9.9.9")
     assert (moved.advertise_addr, moved.managers) == ("10.9.9.9", (ManagerAddress("n1", "10.9.9.9:2377"), OTHER))
