@@ -8,6 +8,7 @@ import errno
 import os
 import threading
 from collections.abc import Callable
+from contextlib import closing
 from pathlib import Path
 from typing import TypeVar
 
@@ -31,8 +32,7 @@ def furnish(path: Path, do: Callable[[], T]) -> T:
 
     def pin() -> T:
         _check(_libc.unshare(_CLONE_NEWNET), "unshare")
-        own = f"/proc/self/task/{threading.get_native_id()}/ns/net"
-        _check(_libc.mount(own.encode(), str(path).encode(), None, _MS_BIND, None), f"bind {path}")
+        _bind(f"/proc/self/task/{threading.get_native_id()}/ns/net", path)
         return do()
 
     return _in_thread(pin)
@@ -43,6 +43,39 @@ def within(path: Path, do: Callable[[], T]) -> T:
     if not is_pinned(path):
         raise FileNotFoundError(errno.ENOENT, "no network namespace is there", str(path))
     return _in_thread(lambda: _enter(path, do))
+
+
+class Held:
+    """A namespace that is kept open: the one pinned at `path`, or else that of the calling thread."""
+
+    def __init__(self, path: Path = Path("/proc/thread-self/ns/net")) -> None:
+        self.descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
+
+    def enter(self) -> None:
+        """Move the calling thread into it."""
+        _check(_libc.setns(self.descriptor, _CLONE_NEWNET), "setns")
+
+    def run(self, do: Callable[[], T]) -> T:
+        """Return `do()`, for which the calling thread is in it: cheaper than starting a thread."""
+        with closing(Held()) as home:
+            self.enter()
+            try:
+                return do()
+            finally:
+                home.enter()
+
+    def pin(self, path: Path) -> None:
+        """Pin it at `path`, where none is."""
+        path.parent.mkdir(parents=True, exist_ok=True)
+        path.touch()
+        _bind(f"/proc/self/fd/{self.descriptor}", path)
+
+    def close(self) -> None:
+        os.close(self.descriptor)
+
+
+def _bind(source: str, path: Path) -> None:
+    _check(_libc.mount(source.encode(), str(path).encode(), None, _MS_BIND, None), f"bind {path}")
 
 
 def _enter(path: Path, do: Callable[[], T]) -> T:

@@ -46,6 +46,7 @@ from pyswarm.worker.network.rtnetlink.routing import (
     new_rule,
     put_route,
 )
+from pyswarm.worker.network.rtnetlink.watch import Watch
 from pyswarm.worker.network.rtnetlink.wire import Request
 
 __all__ = [
@@ -67,6 +68,7 @@ __all__ = [
     "Route",
     "Rule",
     "Vxlan",
+    "Watch",
     "default_route",
     "del_address",
     "del_fdb_entry",

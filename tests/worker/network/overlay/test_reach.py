@@ -1,0 +1,203 @@
+"""Who reaches whom on overlay networks that do not change, on a real kernel. The second node's uplink is smaller."""
+
+import socket
+from collections.abc import Iterator
+from contextlib import closing
+from pathlib import Path
+from typing import NamedTuple
+
+import pytest
+from lib.overlay_nodes import PORT, Box, Nodes, caller_seen, endpoint, port_of
+
+from pyswarm.worker.network.conntrack import Conntrack
+from pyswarm.worker.network.data_path import NAME_SERVER
+from pyswarm.worker.network.rtnetlink import Door
+
+pytestmark = pytest.mark.kernel
+
+UDP = socket.SOCK_DGRAM
+IP_RECVERR, IP_MTU, IPV6_MTU, IPV6_RECVERR = 11, 14, 24, 25
+
+
+class Scene(NamedTuple):
+    nodes: Nodes
+    client: Box
+    near: Box
+    far: Box
+    db: Box
+    """On the other network alone."""
+    both: Box
+
+
+@pytest.fixture(scope="module")
+def scene(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Scene]:
+    with closing(Nodes(tmp_path_factory.mktemp("reach"), (1500, 1400))) as nodes:
+        boxes = nodes.begin(
+            endpoint("10.0.0.2", 1),
+            endpoint("10.0.0.3", 1, "near"),
+            endpoint("10.0.0.4", 2, "far"),
+            endpoint("10.0.16.2", 1, "db"),
+            endpoint("10.0.0.5", 1, "starting", is_serving=False),
+            vips={"near": "10.0.15.1", "far": "10.0.15.2", "starting": "10.0.15.3", "db": "10.0.31.1"},
+        )
+        nodes.plug(endpoint("10.0.16.5", 1), boxes[-1], link="eth1")
+        yield Scene(nodes, *boxes)
+
+
+def test_containers_reach_each_other_on_one_node_and_on_two(scene: Scene) -> None:
+    for server, last in ((scene.near, 3), (scene.far, 4)):
+        assert caller_seen(scene.client, server, f"10.0.0.{last}") == "10.0.0.2"
+        assert caller_seen(scene.client, server, f"fd00:a::{last}") == "fd00:a::2"
+
+
+def test_a_containers_link_looks_as_with_docker(scene: Scene) -> None:
+    assert "inet 10.0.0.2/20" in (shown := scene.client.ip("address", "show", "eth0"))
+    assert "mtu 1450" in shown
+
+
+def test_a_container_has_one_neighbour_for_good_and_a_node_one_entry_for_each_peer(scene: Scene) -> None:
+    caller_seen(scene.client, scene.far, "10.0.0.4")
+    assert scene.client.ip("-4", "neigh").strip() == "10.0.0.1 dev eth0 lladdr 02:42:0a:00:00:01 PERMANENT"
+    with scene.nodes[2].router.run(Door) as door:
+        assert [entry.remote for entry in door.fdb_entries(door.existing_link("pswplain").ifindex)] == ["10.9.0.1"]
+
+
+def test_no_link_is_a_bridges_port_and_no_neighbour_counts_towards_the_machines_limit(scene: Scene) -> None:
+    router = scene.nodes[1].router
+    assert "master" not in router.ip("link")
+    assert all("PERMANENT" in line for line in router.ip("neigh").splitlines())
+
+
+@pytest.mark.parametrize(
+    ("vip", "address", "own"), [("10.0.15.2", "10.0.0.4", "10.0.0.2"), ("fd00:a::f02", "fd00:a::4", "fd00:a::2")]
+)
+def test_a_virtual_address_takes_every_protocol_and_keeps_the_callers_address(
+    scene: Scene, vip: str, address: str, own: str
+) -> None:
+    assert caller_seen(scene.client, scene.far, address, at=vip) == own
+    scene.client.ping(vip)
+    server = scene.far.listen(address, kind=UDP)
+    asking = scene.client.call(vip, port_of(server), UDP)
+    asking.send(b"question")
+    server.sendto(b"answer", server.recvfrom(16)[1])
+    assert asking.recv(16) == b"answer"
+
+
+def test_a_service_can_call_itself(scene: Scene) -> None:
+    assert caller_seen(scene.near, scene.near, "10.0.0.3", at="10.0.15.1") == "10.0.0.1"
+    assert caller_seen(scene.near, scene.near, "fd00:a::3", at="fd00:a::f01") == "fd00:a::1"
+
+
+@pytest.mark.parametrize("address", ["10.0.0.99", "fd00:a::99", "10.0.15.3", "fd00:a::f03"])
+def test_an_address_that_nobody_has_and_a_service_that_nobody_serves_refuse_at_once(scene: Scene, address: str) -> None:
+    with pytest.raises(ConnectionRefusedError):
+        scene.client.call(address, 80)
+    for _ in range(10):  # more than the kernel answers in a second unless it is told to
+        with pytest.raises(OSError, match="No route to host"):
+            _ask_with_errors(scene.client, address)
+
+
+def _ask_with_errors(box: Box, address: str) -> None:
+    asking = box.call(address, 53, UDP)
+    asking.setsockopt(*((socket.IPPROTO_IPV6, IPV6_RECVERR) if ":" in address else (socket.IPPROTO_IP, IP_RECVERR)), 1)
+    asking.send(b"question")
+    asking.recv(16)
+
+
+def test_networks_are_apart_also_for_a_container_that_is_on_two(scene: Scene) -> None:
+    port = port_of(scene.db.listen("10.0.16.2"))
+    scene.both.call("10.0.16.2", port)
+    scene.both.call("10.0.31.1", port)
+    scene.client.ip("route", "replace", "10.0.16.0/20", "via", "10.0.0.1", "dev", "eth0", "onlink")
+    for address, there in (
+        ("10.0.16.2", port),
+        ("10.0.31.1", port),
+        ("10.0.16.5", port_of(scene.both.listen("0.0.0.0"))),
+    ):
+        with pytest.raises(ConnectionRefusedError):
+            scene.client.call(address, there)
+
+
+@pytest.mark.parametrize(
+    ("other", "own", "to"), [("10.0.0.3", "10.0.0.2", "10.0.0.4"), ("fd00:a::3", "fd00:a::2", "fd00:a::4")]
+)
+def test_a_container_cannot_send_from_anothers_address(scene: Scene, other: str, own: str, to: str) -> None:
+    server = scene.far.listen(to, kind=UDP)
+    for source in (other, own):
+        sending = scene.client.open(to, UDP)
+        sending.setsockopt(socket.IPPROTO_IP, socket.IP_TRANSPARENT, 1)
+        sending.bind((source, 0))
+        sending.sendto(source.encode(), (to, port_of(server)))
+    assert server.recv(64) == own.encode()
+
+
+def test_questions_reach_the_name_server_untracked(scene: Scene) -> None:
+    router = scene.nodes[1].router
+    with router.listen(NAME_SERVER, 53, UDP) as server, router.listen(NAME_SERVER, 53):
+        scene.both.call(NAME_SERVER, 53)
+        asking = scene.both.call(NAME_SERVER, 53, UDP)
+        asking.send(b"question")
+        server.sendto(b"answer", asker := server.recvfrom(16)[1])
+        assert (asking.recv(16), asker[0]) == (b"answer", "10.0.0.5")
+    with closing(router.run(Conntrack)) as conntrack:
+        found = conntrack.conversations(53) + conntrack.conversations(53, protocol="tcp")
+    assert [each for each in found if each.address == NAME_SERVER] == []
+
+
+def test_of_the_overlay_namespace_only_the_own_gateways_ping_is_there_besides(scene: Scene) -> None:
+    scene.client.ping("10.0.0.1")
+    scene.client.ping("fd00:a::1")
+    port = port_of(scene.nodes[1].router.listen("0.0.0.0"))
+    for address in ("10.0.0.1", NAME_SERVER):
+        with pytest.raises(ConnectionRefusedError):
+            scene.client.call(address, port)
+    scene.client.ip("route", "replace", "10.0.16.0/20", "via", "10.0.0.1", "dev", "eth0", "onlink")
+    with pytest.raises(ConnectionRefusedError):
+        scene.client.ping("10.0.16.1")
+
+
+@pytest.mark.parametrize("address", ["10.0.0.4", "fd00:a::4"])
+def test_large_answers_arrive_where_a_peers_uplink_takes_less(scene: Scene, address: str) -> None:
+    listening = scene.far.listen(address)
+    # The far end's own link is small already: it has to claim more, as a container does whose node has changed.
+    listening.setsockopt(socket.IPPROTO_TCP, socket.TCP_MAXSEG, 1400)
+    scene.far.ip("link", "set", "eth0", "mtu", "1450")
+    sending = scene.client.call(address, port_of(listening))
+    sending.sendall(bytes(20_000))
+    with listening.accept()[0] as accepted, accepted.makefile("rb") as stream:
+        accepted.settimeout(sending.gettimeout())
+        assert len(stream.read(20_000)) == 20_000
+    option = (socket.IPPROTO_IPV6, IPV6_MTU) if ":" in address else (socket.IPPROTO_IP, IP_MTU)
+    assert sending.getsockopt(*option) == 1350
+
+
+@pytest.mark.parametrize(
+    ("setting", "value"),
+    [
+        pytest.param("timeout_established", 432_000, id="idle connections live for five days"),
+        pytest.param("timeout_close_wait", 3600, id="half-closed ones for an hour"),
+        pytest.param("be_liberal", 1, id="a packet outside of the window resets none"),
+    ],
+)
+def test_connections_through_a_virtual_address_are_not_cut_short(scene: Scene, setting: str, value: int) -> None:
+    assert (
+        int(scene.nodes[1].router.run(Path(f"/proc/sys/net/netfilter/nf_conntrack_tcp_{setting}").read_text)) == value
+    )
+
+
+def test_tunnels_send_from_the_data_address_and_without_the_mark_of_a_slot(scene: Scene) -> None:
+    machine = scene.nodes[1].machine
+    machine.ip("address", "add", "10.9.0.77/32", "dev", "uplink")
+    machine.ip("route", "add", "10.9.0.2", "dev", "uplink", "src", "10.9.0.77")
+    machine.nft(
+        "add table ip only; add chain ip only out { type filter hook output priority 0; };"
+        f"add rule ip only out udp dport {PORT} ip saddr != 10.9.0.1 drop; add rule ip only out meta mark != 0 drop"
+    )
+    assert caller_seen(scene.client, scene.far, "10.0.0.4", at="10.0.15.2") == "10.0.0.2"
+
+
+def test_tunnels_lead_over_ipv6_too(tmp_path: Path) -> None:
+    with closing(Nodes(tmp_path, prefix="fd09::")) as nodes:
+        client, server = nodes.begin(endpoint("10.0.0.2", 1), endpoint("10.0.0.3", 2))
+        assert caller_seen(client, server, "10.0.0.3") == "10.0.0.2"
+        assert "mtu 1430" in client.ip("link", "show", "eth0")

@@ -1,0 +1,157 @@
+"""Which elements the overlay's sets and maps are to have: subnets, local endpoints, virtual addresses (pure).
+
+All follows from the views but the slot that a backend has. That is remembered here, so that one backend's change moves
+one other at most, and is taken over from the kernel's elements at the start.
+"""
+
+from collections.abc import Collection, Iterable, Mapping
+from typing import TypeGuard
+
+from pyswarm.proto.model.network_views import Endpoint, NetworkService, NetworkSettings
+from pyswarm.worker.network.overlay.elements import Elements
+from pyswarm.worker.network.overlay.layout import subnets_of, with_twin
+from pyswarm.worker.network.overlay.rules import BACKENDS, ENCRYPTED, PLAIN, SAME, SELVES, VIPS, drawing_chain
+from pyswarm.worker.network.views import Turn, View, ViewChange, Views
+
+
+class _Slots:
+    """The addresses of a service's serving endpoints in a row without gaps."""
+
+    def __init__(self, addresses: Iterable[str] = ()) -> None:
+        self.addresses = list(addresses)
+        self._slot_of = {address: slot for slot, address in enumerate(self.addresses)}
+
+    def change(self, gone: Iterable[str], come: Iterable[str]) -> dict[int, str]:
+        """Return what was in the slots that were touched, and were there before."""
+        count, before = len(self.addresses), dict[int, str]()
+        for address in come:
+            self._slot_of[address] = len(self.addresses)
+            self.addresses.append(address)
+        for address in gone:
+            slot, last = self._slot_of.pop(address), self.addresses.pop()
+            before.setdefault(slot, address)
+            before.setdefault(len(self.addresses), last)
+            if last != address:
+                self.addresses[slot], self._slot_of[last] = last, slot
+        return {slot: address for slot, address in before.items() if slot < count}
+
+
+class Balancing:
+    """Begins with `views`, and leaves backends in the slots that they have among the `present` elements."""
+
+    def __init__(self, views: Views, present: Elements) -> None:
+        self._number = views.place.number
+        self._slots: dict[tuple[str, str], _Slots] = {}
+        for network_id, view in views.networks.items():
+            serving: dict[str, set[str]] = {}
+            for endpoint in filter(_is_backend, view.endpoints.values()):
+                serving.setdefault(endpoint.service_id, set()).add(endpoint.address)
+            for service_id, addresses in serving.items():
+                vip = _vip(view.services.get(service_id))
+                self._slots[network_id, service_id] = _Slots(_seated(addresses, vip, present))
+
+    def elements(self, views: Views) -> Elements:
+        """Return all elements, for the views that were followed last."""
+        found: Elements = {}
+        for network_id, view in views.networks.items():
+            found |= _of_network(view.settings)
+            for endpoint in view.endpoints.values():
+                found |= self._of_endpoint(endpoint, view.settings)
+            for service in view.services.values():
+                addresses = self._addresses(network_id, service.id)
+                found |= _of_service(_vip(service), len(addresses), dict(enumerate(addresses)), view.settings)
+        return found
+
+    def follow(self, views: Views, changes: Iterable[ViewChange]) -> tuple[Elements, Elements]:
+        """Return the elements that the changes touch, as they were and as they are to be."""
+        had: Elements = {}
+        wanted: Elements = {}
+        for change in changes:
+            network = change.settings.new or change.settings.old
+            assert network is not None, "a change is of something"
+            if change.settings.old is None:
+                wanted |= _of_network(network)
+            if change.settings.new is None:
+                had |= _of_network(network)
+            for old, new in change.endpoints:
+                had |= self._of_endpoint(old, network)
+                wanted |= self._of_endpoint(new, network)
+            self._follow_services(change, views.networks.get(change.id) or View(network), had, wanted)
+        return had, wanted
+
+    def _follow_services(self, change: ViewChange, view: View, had: Elements, wanted: Elements) -> None:
+        old_vips = {service.id: _vip(turn.old) for turn in change.services if (service := turn.old or turn.new)}
+        gone, come = _backends_by_service(change.endpoints)
+        for service_id in sorted({*old_vips, *gone, *come}):
+            key = change.id, service_id
+            slots = self._slots.setdefault(key, _Slots())
+            vip, count = _vip(view.services.get(service_id)), len(slots.addresses)
+            old_vip = old_vips.get(service_id, vip)
+            whole = dict(enumerate(slots.addresses)) if old_vip != vip else {}
+            before = slots.change(gone.get(service_id, ()), come.get(service_id, ())) | whole
+            now = slots.addresses
+            touched = (slot for slot in (*before, *range(count, len(now))) if slot < len(now))
+            had |= _of_service(old_vip, count, before, view.settings)
+            wanted |= _of_service(vip, len(now), {slot: now[slot] for slot in touched}, view.settings)
+            if not now:
+                del self._slots[key]
+
+    def _addresses(self, network_id: str, service_id: str) -> list[str]:
+        slots = self._slots.get((network_id, service_id))
+        return slots.addresses if slots is not None else []
+
+    def _of_endpoint(self, endpoint: Endpoint | None, network: NetworkSettings) -> Elements:
+        if endpoint is None or endpoint.node_number != self._number or not endpoint.service_id:
+            return {}
+        pairs = zip(with_twin(endpoint.address, network), with_twin(network.gateway, network), strict=True)
+        return {(SELVES, f"{address} . {address}"): gateway for address, gateway in pairs}
+
+
+def _of_network(network: NetworkSettings) -> Elements:
+    names = [SAME] if network.is_local else [SAME, ENCRYPTED if network.is_encrypted else PLAIN]
+    return {(name, f"{subnet} . {subnet}"): "" for subnet in subnets_of(network) for name in names}
+
+
+def _of_service(vip: str, count: int, slots: Mapping[int, str], network: NetworkSettings) -> Elements:
+    if not vip or not count:
+        return {}
+    vips = with_twin(vip, network)
+    found = {(VIPS, each): f"goto {drawing_chain(count)}" for each in vips}
+    for slot, address in slots.items():
+        for each, backend in zip(vips, with_twin(address, network), strict=True):
+            found[_slot_key(each, slot)] = backend
+    return found
+
+
+def _backends_by_service(turns: Iterable[Turn[Endpoint]]) -> tuple[dict[str, list[str]], dict[str, list[str]]]:
+    """Return the addresses that are backends no more, and those that are now."""
+    gone: dict[str, list[str]] = {}
+    come: dict[str, list[str]] = {}
+    for old, new in turns:
+        if _is_backend(old) and _is_backend(new) and old.service_id == new.service_id:
+            continue
+        for endpoint, found in ((old, gone), (new, come)):
+            if _is_backend(endpoint):
+                found.setdefault(endpoint.service_id, []).append(endpoint.address)
+    return gone, come
+
+
+def _seated(addresses: Collection[str], vip: str, present: Elements) -> list[str]:
+    """Return the addresses in a row, each in the slot that it has if that is one of the row."""
+    seats = (present.get(_slot_key(vip, slot), "") for slot in range(len(addresses)))
+    slot_of = {address: slot for slot, address in enumerate(seats) if address in addresses}
+    kept = {slot: address for address, slot in slot_of.items()}
+    others = iter(sorted(address for address in addresses if address not in slot_of))
+    return [kept.get(slot) or next(others) for slot in range(len(addresses))]
+
+
+def _slot_key(vip: str, slot: int) -> tuple[str, str]:
+    return BACKENDS, f"{vip} . {slot:#010x}"
+
+
+def _is_backend(endpoint: Endpoint | None) -> TypeGuard[Endpoint]:
+    return endpoint is not None and endpoint.is_serving and bool(endpoint.service_id)
+
+
+def _vip(service: NetworkService | None) -> str:
+    return service.virtual_address if service is not None else ""

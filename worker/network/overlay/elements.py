@@ -1,0 +1,70 @@
+"""Elements of the overlay's sets and maps as nft's text: read them, and write scripts that change them (pure)."""
+
+import re
+from collections.abc import Iterator, Mapping, Sequence
+from typing import NamedTuple
+
+from pyswarm.worker.network.overlay.rules import ENCRYPTED, PLAIN, SAME, TABLE, VIPS, family_of
+
+Elements = dict[tuple[str, str], str]
+"""By the name of the set and the key: the value, which is "" in a set that is no map. The key tells the family."""
+
+AT_ONCE = 500
+"""Elements in one transaction: libnftables takes 16 MiB to read 10,000."""
+
+_OF_SUBNETS = (SAME, PLAIN, ENCRYPTED)
+_HEAD = re.compile(r"^\t(?:set|map|chain|flowtable) (\S+) \{", re.MULTILINE)
+_ELEMENTS = re.compile(r"\t\telements = \{([^}]*)\}\n")
+
+
+class Listing(NamedTuple):
+    """A table as nft lists it: the names of its sets and chains, the elements, and all but those."""
+
+    names: frozenset[str]
+    elements: Elements
+    frame: str
+
+
+def read(listing: str) -> Listing:
+    parts = _HEAD.split(listing)
+    elements: Elements = {}
+    for name, body in zip(parts[1::2], parts[2::2], strict=True):
+        for found in _ELEMENTS.findall(body):
+            for element in found.split(","):
+                key, _, value = element.strip().partition(" : ")
+                elements[name, key] = value
+    return Listing(frozenset(parts[1::2]), elements, _ELEMENTS.sub("", listing))
+
+
+def scripts(had: Mapping[tuple[str, str], str], wanted: Mapping[tuple[str, str], str]) -> Iterator[str]:
+    """Yield the transactions that make `wanted` of `had`. Between them no virtual address lacks slots to draw."""
+    gone = [key for key in had if key not in wanted]
+    # Alone and first: a subnet that comes may overlap one that goes.
+    subnets = [key for key in gone if key[0] in _OF_SUBNETS]
+    come = [key for key, value in wanted.items() if had.get(key) != value]
+    rest = [
+        *(key for key in come if key[0] != VIPS),
+        *(key for key in (*come, *gone) if key[0] == VIPS),
+        *(key for key in gone if key[0] != VIPS and key[0] not in _OF_SUBNETS),
+    ]
+    for keys in (subnets, rest):
+        for start in range(0, len(keys), AT_ONCE):
+            yield _script(keys[start : start + AT_ONCE], had, wanted)
+
+
+def _script(
+    keys: Sequence[tuple[str, str]], had: Mapping[tuple[str, str], str], wanted: Mapping[tuple[str, str], str]
+) -> str:
+    deleted: dict[tuple[str, str], list[str]] = {}
+    added: dict[tuple[str, str], list[str]] = {}
+    for name, key in keys:
+        where = family_of(key), name
+        if (name, key) in had:
+            deleted.setdefault(where, []).append(key)
+        if (value := wanted.get((name, key))) is not None:
+            added.setdefault(where, []).append(f"{key} : {value}" if value else key)
+    return "".join(
+        f"{verb} element {family} {TABLE} {name} {{ {', '.join(elements)} }}\n"
+        for verb, groups in (("delete", deleted), ("add", added))
+        for (family, name), elements in groups.items()
+    )

@@ -1,0 +1,38 @@
+"""Have conversations forgotten that a virtual address has dealt to an endpoint which is gone.
+
+Their next packet is then dealt anew; over TCP another backend answers it with a reset. The kernel has to walk its whole
+table to find them, so this is done for all endpoints that have gone meanwhile at once, beside the following of news.
+"""
+
+from collections.abc import Callable, Iterable
+
+from pyswarm.worker.network.conntrack import Conntrack
+from pyswarm.worker.network.overlay.layout import with_twin
+from pyswarm.worker.network.overlay.rules import DEALT_OTHER, DEALT_TCP
+from pyswarm.worker.network.views import ViewChange
+
+
+def gone_backends(changes: Iterable[ViewChange]) -> tuple[set[str], set[str]]:
+    """Return the addresses of services' endpoints that are gone, and of those among them that were lost.
+
+    One that was lost has served to the last, and has not closed its TCP connections.
+    """
+    gone: set[str] = set()
+    lost: set[str] = set()
+    for change in changes:
+        for old, new in change.endpoints:
+            if old is None or change.settings.old is None or not old.service_id:
+                continue
+            if new is None or (new.container_id, new.node_number) != (old.container_id, old.node_number):
+                addresses = with_twin(old.address, change.settings.old)
+                gone.update(addresses)
+                lost.update(addresses if old.is_serving else ())
+    return gone, lost
+
+
+def forget(conntrack: Conntrack, is_gone: Callable[[str], bool], *, is_tcp: bool) -> None:
+    """Forget the conversations over TCP, or those over all other protocols, whose partner's address `is_gone`."""
+    mark = DEALT_TCP if is_tcp else DEALT_OTHER
+    for conversation in conntrack.marked(mark, mark):
+        if is_gone(conversation.partner_address):
+            conntrack.forget(conversation)

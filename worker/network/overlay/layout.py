@@ -1,0 +1,59 @@
+"""The names of the links in the overlay namespace, and the addresses and sizes that follow from a network (pure)."""
+
+from ipaddress import IPv4Address
+from typing import Final
+
+from pyswarm.proto.codec.network_address import twin_of
+from pyswarm.proto.model.network_views import NetworkSettings
+from pyswarm.worker.network.data_path import tunnel_overhead_bytes
+
+PLAIN_TUNNEL: Final = "pswplain"
+ENCRYPTED_TUNNEL: Final = "pswcrypt"
+ENCRYPTING_DEVICE: Final = "pswwg"
+
+VOID: Final = "pswvoid"
+"""Where the default route leads, and so what is for an address that nobody has. The loopback cannot be that: the kernel
+refuses IPv6 packets for it before any rule can answer them with a reset."""
+
+PLUG_PREFIX: Final = "to"
+
+USUAL_MTU: Final = 1500
+IPV6_MTU_MIN: Final = 1280
+"""A link with less loses its IPv6 addresses (RFC 8200, section 5)."""
+
+
+def plug_name(address: str) -> str:
+    """Return the name of the link to the container that has `address`: there cannot be two."""
+    return PLUG_PREFIX + IPv4Address(address).packed.hex()
+
+
+def with_twin(address: str, network: NetworkSettings) -> tuple[str, ...]:
+    """Return an address of a network, and its IPv6 twin if it has one."""
+    if not network.subnet6:
+        return (address,)
+    return address, twin_of(address, subnet=network.subnet, subnet6=network.subnet6)
+
+
+def subnets_of(network: NetworkSettings) -> tuple[str, ...]:
+    """Return the subnets in the order of `with_twin`."""
+    return (network.subnet, network.subnet6) if network.subnet6 else (network.subnet,)
+
+
+def host_length(address: str) -> int:
+    """Return the length of the prefix that is this address alone."""
+    return 128 if ":" in address else 32
+
+
+def tunnel_mtu(data_address: str, uplink_mtu: int, *, is_encrypted: bool) -> int:
+    """Return the size of the largest packet that leaves an uplink in one piece."""
+    return (uplink_mtu or USUAL_MTU) - tunnel_overhead_bytes(data_address, is_encrypted=is_encrypted)
+
+
+def link_mtu(network: NetworkSettings, data_address: str, uplink_mtu: int) -> int:
+    """Return the MTU of containers' links. The network's own lowers it; a local one needs no room for a tunnel."""
+    if network.is_local:
+        mtu = network.mtu or uplink_mtu or USUAL_MTU
+    else:
+        most = tunnel_mtu(data_address, uplink_mtu, is_encrypted=network.is_encrypted)
+        mtu = min(network.mtu or most, most)
+    return max(mtu, IPV6_MTU_MIN) if network.subnet6 else mtu

@@ -1,0 +1,195 @@
+"""What the rest of the worker calls of the overlay namespace: follow the views, plug containers in and out.
+
+The namespace is made with the first network and stays until `remove_everything`: the name server has sockets in it.
+All kernel work goes through one thread, in order; only the search for conversations to forget has one of its own.
+"""
+
+import asyncio
+from collections.abc import Callable, Collection, Mapping
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
+from ipaddress import IPv4Address, IPv4Network
+from pathlib import Path
+from typing import TypeVar
+
+from pyswarm.proto.errors import InvalidArgument, NotFound, SwarmError
+from pyswarm.proto.log import get_logger
+from pyswarm.proto.model.networks import DataPath
+from pyswarm.proto.paths import NodePaths
+from pyswarm.worker.network import namespaces
+from pyswarm.worker.network.conntrack import Conntrack
+from pyswarm.worker.network.overlay.forgetting import forget, gone_backends
+from pyswarm.worker.network.overlay.layout import with_twin
+from pyswarm.worker.network.overlay.plugs import Plug
+from pyswarm.worker.network.overlay.router import Router
+from pyswarm.worker.network.overlay.way import Encrypting
+from pyswarm.worker.network.path.wireguard import WireGuard
+from pyswarm.worker.network.views import Changes, Views
+
+log = get_logger(__name__)
+
+T = TypeVar("T")
+
+LOOK_SECONDS = 2.0
+"""How often to see whether anybody has changed the namespace."""
+
+FORGET_APART_SECONDS = 0.2
+"""The least time between two walks through the table of connections, however many endpoints go."""
+
+
+class Overlay:
+    """Made by a thread in the machine's network namespace. `encrypting` is WireGuard unless another is given."""
+
+    def __init__(self, paths: NodePaths, data_path: DataPath, encrypting: Encrypting | None = None) -> None:
+        self._path = paths.overlay_namespace
+        self._data_path = data_path
+        self._encrypting = encrypting or WireGuard(paths)
+        self._machine = namespaces.Held()
+        self._thread = ThreadPoolExecutor(1, thread_name_prefix="overlay", initializer=self._machine.enter)
+        self._forgetter = ThreadPoolExecutor(1, thread_name_prefix="overlay-forget")
+        self._gone: set[str] = set()
+        self._lost: set[str] = set()
+        self._some_are_gone = asyncio.Event()
+        # Of the overlay's thread alone:
+        self._views = Views()
+        self._router: Router | None = None
+
+    async def converge(self, views: Views) -> None:
+        """Compare all there is with `views` and do what differs, interrupting nobody."""
+        await self._run(lambda: self._converge(views))
+
+    async def follow(self, views: Views, changes: Changes) -> None:
+        """Do what `changes` ask for. Conversations with endpoints that are gone are forgotten by `keep`."""
+        await self._run(lambda: self._follow(views, changes))
+        gone, lost = gone_backends(changes.networks)
+        if gone:
+            self._gone |= gone
+            self._lost |= lost
+            self._some_are_gone.set()
+
+    async def plug(self, container_id: str, namespace: Path, *, network_id: str, address: str, link: str) -> None:
+        """Give the container in `namespace` a link of that name to a network; packets pass once this returns.
+
+        May be repeated. Raises NotFound for a network that is not in the views, InvalidArgument for an address that is
+        none of it, and AlreadyExists when the container has another link of that name.
+        """
+        await self._run(lambda: self._plug(Plug(container_id, network_id, address, link, str(namespace))))
+
+    async def unplug(self, container_id: str, *, network_id: str = "") -> None:
+        """Take a container's link to a network away, or all of its links; does nothing where there is none."""
+        await self._with_router(lambda router: router.unplug(container_id, network_id))
+
+    async def plugged(self) -> Mapping[str, Collection[str]]:
+        """Return the ids of the networks that each container has a link to, also from before a restart."""
+        return await self._with_router(Router.plugged) or {}
+
+    async def keep(self) -> None:
+        """Repair what others break, and forget conversations with endpoints that are gone, until cancelled."""
+        async with asyncio.TaskGroup() as group:
+            group.create_task(self._keep_repairing(), name="repair-overlay")
+            group.create_task(self._keep_forgetting(), name="forget-conversations")
+
+    async def repair(self) -> None:
+        """Put back now what somebody else has removed or changed."""
+        await self._with_router(lambda router: router.repair(self._views))
+
+    async def remove_everything(self) -> None:
+        """Remove the namespace and all that is in it, containers' links too."""
+        await self._run(self._remove)
+
+    async def close(self) -> None:
+        """Let go of the kernel's doors; what was set up stays."""
+        await self._run(self._let_go)
+        await self._run(self._encrypting.close)
+        await self._run(self._forgetter.shutdown)
+        self._thread.shutdown()
+        self._machine.close()
+
+    async def _keep_repairing(self) -> None:
+        while True:
+            await asyncio.sleep(LOOK_SECONDS)
+            try:
+                await self.repair()
+            except (SwarmError, OSError) as error:
+                log.warning("the overlay namespace cannot be looked at or repaired now", reason=str(error))
+
+    async def _keep_forgetting(self) -> None:
+        while True:
+            await self._some_are_gone.wait()
+            self._some_are_gone.clear()
+            gone, lost, self._gone, self._lost = self._gone, self._lost, set(), set()
+            try:
+                await asyncio.get_running_loop().run_in_executor(self._forgetter, self._forget, gone, lost)
+            except OSError as error:
+                log.warning("conversations with endpoints that are gone cannot be forgotten", reason=str(error))
+            await asyncio.sleep(FORGET_APART_SECONDS)
+
+    def _forget(self, gone: set[str], lost: set[str]) -> None:
+        with closing(namespaces.within(self._path, Conntrack)) as conntrack:
+            forget(conntrack, gone.__contains__, is_tcp=False)
+            if lost:
+                forget(conntrack, lost.__contains__, is_tcp=True)
+
+    async def _with_router(self, do: Callable[[Router], T]) -> T | None:
+        """Return what `do` does, if there is a namespace."""
+        return await self._run(lambda: do(router) if (router := self._opened()) is not None else None)
+
+    async def _run(self, do: Callable[[], T]) -> T:
+        return await asyncio.get_running_loop().run_in_executor(self._thread, do)
+
+    # -- in the overlay's thread
+
+    def _opened(self) -> Router | None:
+        if self._router is None and (self._views.networks or namespaces.is_pinned(self._path)):
+            self._router = Router(self._path, self._data_path, self._encrypting)
+        return self._router
+
+    def _converge(self, views: Views) -> None:
+        self._views = views
+        if (router := self._opened()) is None:
+            return
+        router.converge(views)
+        there = {
+            each
+            for view in views.networks.values()
+            for address in view.endpoints
+            for each in with_twin(address, view.settings)
+        }
+        with closing(router.space.namespace.run(Conntrack)) as conntrack:
+            forget(conntrack, lambda address: address not in there, is_tcp=False)
+
+    def _follow(self, views: Views, changes: Changes) -> None:
+        self._views = views
+        if (router := self._opened()) is not None:
+            router.follow(views, changes)
+
+    def _plug(self, plug: Plug) -> None:
+        view, router = self._views.networks.get(plug.network_id), self._opened()
+        if view is None or router is None:
+            raise NotFound(f"this node has not been told of network {plug.network_id}")
+        network = view.settings
+        if not _is_for_containers(plug.address, subnet=network.subnet, gateway=network.gateway):
+            raise InvalidArgument(
+                f"{plug.address!r} is no address for a container on network {network.name}",
+                remedy=f"Name one of {network.subnet} that is not the gateway's.",
+            )
+        router.plug(plug, network)
+
+    def _remove(self) -> None:
+        self._views = Views()
+        if (router := self._opened()) is not None:
+            router.remove()
+        self._let_go()
+        namespaces.remove(self._path)
+
+    def _let_go(self) -> None:
+        if self._router is not None:
+            self._router.close()
+            self._router = None
+
+
+def _is_for_containers(address: str, *, subnet: str, gateway: str) -> bool:
+    try:
+        return IPv4Address(address) in IPv4Network(subnet) and address != gateway
+    except ValueError:
+        return False

@@ -1,0 +1,49 @@
+"""What the two ends of a container's link are given (pure).
+
+Each end has the other as its one neighbour, for good. Nobody ever asks who has an address, so no entry can be stale,
+and none counts towards the 1,024 neighbours that all namespaces of a machine share.
+"""
+
+import string
+
+from pyswarm.proto.model.network_views import NetworkSettings
+from pyswarm.worker.network import rtnetlink
+from pyswarm.worker.network.data_path import NAME_SERVER
+from pyswarm.worker.network.overlay.layout import host_length, subnets_of, with_twin
+from pyswarm.worker.network.plan import hardware_address_of
+from pyswarm.worker.network.rtnetlink import Neighbour, Request, Route
+
+_GATEWAY6 = "fe80::1"
+
+_LOCAL_METRIC = 2000
+"""Beyond that of routes to other nodes: an address that was given to a container there is no longer one of here."""
+
+
+def inner_requests(address: str, network: NetworkSettings, link: str, index: int) -> list[Request]:
+    """Return what gives a container its addresses on a link, and the way to its subnets and to the name server."""
+    requests = []
+    for own, subnet, gateway in zip(
+        with_twin(address, network), subnets_of(network), (network.gateway, _GATEWAY6), strict=False
+    ):
+        first, _, length = subnet.partition("/")
+        requests += [
+            rtnetlink.new_address(index, own, int(length), has_route=False),
+            rtnetlink.put_neighbour(Neighbour(index, gateway, hardware_address_of(network.gateway))),
+            rtnetlink.put_route(Route(first, int(length), index, gateway, is_on_link=":" not in own)),
+        ]
+    # Questions leave by the link with the lowest number, also once the first one has been taken away.
+    metric = int(link[len(link.rstrip(string.digits)) :] or 0)
+    names = Route(NAME_SERVER, 32, index, network.gateway, is_on_link=True, source=address, metric=metric)
+    return [*requests, rtnetlink.put_route(names)]
+
+
+def outer_neighbours(address: str, network: NetworkSettings, index: int) -> list[Neighbour]:
+    return [Neighbour(index, each, hardware_address_of(address)) for each in with_twin(address, network)]
+
+
+def outer_routes(address: str, network: NetworkSettings, index: int) -> list[Route]:
+    """Refusals come from the gateway: a container that checks its sources hears no other address on this link."""
+    return [
+        Route(each, host_length(each), index, source="" if ":" in each else network.gateway, metric=_LOCAL_METRIC)
+        for each in with_twin(address, network)
+    ]

@@ -1,0 +1,195 @@
+"""Containers' links to the overlay namespace: a pair of links for each container and network.
+
+No file remembers them. The outer link's alias says whose it is, and is given last: a link without one is the rest of an
+attempt that was cut off. Methods block, and are called by one thread.
+"""
+
+import errno
+import json
+import time
+from collections.abc import Callable, Mapping
+from contextlib import closing
+from pathlib import Path
+from typing import NamedTuple
+
+from pyswarm.proto.errors import AlreadyExists, InvalidArgument, NotFound
+from pyswarm.proto.log import get_logger
+from pyswarm.proto.model.network_views import NetworkSettings
+from pyswarm.proto.model.networks import DataPath
+from pyswarm.worker.network import namespaces, rtnetlink
+from pyswarm.worker.network.overlay import plug_ends
+from pyswarm.worker.network.overlay.layout import PLUG_PREFIX, link_mtu, plug_name
+from pyswarm.worker.network.overlay.space import Space
+from pyswarm.worker.network.plan import hardware_address_of
+from pyswarm.worker.network.rtnetlink import ALIAS_BYTES, GONE, Door, Link, Route
+
+log = get_logger(__name__)
+
+_PASSAGE_SECONDS = 2.0
+_LOOK_AGAIN_SECONDS = 0.0002
+_LOCAL_TABLE = 255
+
+
+class Plug(NamedTuple):
+    """`link` is the name inside of the container. `namespace` is "" where its path was too long to be remembered."""
+
+    container_id: str
+    network_id: str
+    address: str
+    link: str
+    namespace: str
+
+
+class Plugs:
+    """Begins with those that a predecessor has left."""
+
+    def __init__(self, space: Space, data_path: DataPath) -> None:
+        self._space = space
+        self._data_path = data_path
+        self._by_address: dict[str, Plug] = {}
+        self._by_container: dict[str, dict[str, Plug]] = {}
+        for link in self._outer_links().values():
+            if (plug := _plug_of(link)) is not None:
+                self._remember(plug)
+
+    def networks_by_container(self) -> dict[str, frozenset[str]]:
+        return {container_id: frozenset(plugs) for container_id, plugs in self._by_container.items()}
+
+    def is_any_on(self, network_ids: set[str]) -> bool:
+        return any(plug.network_id in network_ids for plug in self._by_address.values())
+
+    def plug(self, plug: Plug, network: NetworkSettings) -> None:
+        """Have the link be there and pass packets. A container that had the address before loses its link."""
+        if not namespaces.is_pinned(Path(plug.namespace)):
+            raise NotFound(f"container {plug.container_id} has no network namespace at {plug.namespace}")
+        alias = _alias_of(plug)
+        with closing(namespaces.Held(Path(plug.namespace))) as held, held.run(Door) as inside:
+            outer, inner = self._space.door.link(plug_name(plug.address)), inside.link(plug.link)
+            is_own = inner is not None and inner.hardware_address == hardware_address_of(plug.address)
+            if outer is not None and outer.alias == alias and is_own:
+                self._remember(plug)
+                return
+            former = self._by_container.get(plug.container_id, {}).get(plug.network_id)
+            if inner is not None and not is_own and (former is None or former.link != plug.link):
+                raise AlreadyExists(
+                    f"container {plug.container_id} has a link {plug.link} already",
+                    remedy="Disconnect it from the network of that link first.",
+                )
+            if former is not None:
+                self._cut(former.address)
+            if outer is not None or plug.address in self._by_address:
+                self._cut(plug.address)
+            try:
+                self._join(plug, network, held, inside)
+                self._space.door.ask([rtnetlink.set_link(plug_name(plug.address), alias=alias)])
+            except OSError:
+                self._cut(plug.address)
+                raise
+        self._remember(plug)
+
+    def unplug(self, container_id: str, network_id: str) -> None:
+        for plug in list(self._by_container.get(container_id, {}).values()):
+            if network_id in ("", plug.network_id):
+                self._cut(plug.address)
+
+    def converge(self, networks: Mapping[str, NetworkSettings]) -> list[Route]:
+        """Mend the links and their neighbours, remove rests, and return the routes that the links need."""
+        door, links = self._space.door, self._outer_links()
+        known = {plug_name(address) for address in self._by_address}
+        door.ask([rtnetlink.del_link(name) for name in links.keys() - known], accept=GONE)
+        neighbours, routes = set(door.neighbours()), list[Route]()
+        for plug in list(self._by_address.values()):
+            network = networks.get(plug.network_id)
+            link = self._mended(plug, network, links.get(plug_name(plug.address)))
+            if link is not None and network is not None:
+                wanted = plug_ends.outer_neighbours(plug.address, network, link.ifindex)
+                door.ask([rtnetlink.put_neighbour(each) for each in wanted if each not in neighbours], accept=GONE)
+                routes += plug_ends.outer_routes(plug.address, network, link.ifindex)
+        return routes
+
+    def _mended(self, plug: Plug, network: NetworkSettings | None, link: Link | None) -> Link | None:
+        if link is not None and network is None:
+            return link
+        if link is not None and network is not None and _is_whole(link, plug, network):
+            if not link.is_up:
+                self._space.door.ask([rtnetlink.link_up(link.ifindex)])
+            return link
+        self._cut(plug.address)
+        if network is None or not plug.namespace or not namespaces.is_pinned(Path(plug.namespace)):
+            return None
+        log.warning("a container's link was removed or changed: it is made again", container=plug.container_id)
+        try:
+            self.plug(plug, network)
+        except (AlreadyExists, NotFound) as error:
+            log.warning("a container's link cannot be made again", container=plug.container_id, reason=error.message)
+        return self._space.door.link(plug_name(plug.address))
+
+    def _join(self, plug: Plug, network: NetworkSettings, held: namespaces.Held, inside: Door) -> None:
+        door, name = self._space.door, plug_name(plug.address)
+        pair = rtnetlink.new_veth(
+            plug.link,
+            hardware_address_of(plug.address),
+            index=0,
+            peer=name,
+            peer_namespace=self._space.namespace.descriptor,
+            peer_address=hardware_address_of(network.gateway),
+            mtu=link_mtu(network, self._data_path.address, self._data_path.mtu),
+        )
+        inside.ask([pair])
+        door.ask([rtnetlink.set_link(name, up=True)])
+        if network.subnet6:
+            held.run(lambda: Path(f"/proc/sys/net/ipv6/conf/{plug.link}/disable_ipv6").write_text("0"))
+        inner, outer = inside.existing_link(plug.link), door.existing_link(name)
+        inside.ask(plug_ends.inner_requests(plug.address, network, plug.link, inner.ifindex))
+        neighbours = plug_ends.outer_neighbours(plug.address, network, outer.ifindex)
+        routes = plug_ends.outer_routes(plug.address, network, outer.ifindex)
+        door.ask([*map(rtnetlink.put_neighbour, neighbours), *map(rtnetlink.put_route, routes)])
+        if not (inner.carries and outer.carries):
+            _await(lambda: inside.carries(plug.link) and door.carries(name), plug)
+        if network.subnet6:
+            # The kernel makes an IPv6 address one that receives when it comes to it.
+            twin = routes[-1].destination
+            _await(lambda: any(route.destination == twin for route in inside.routes(_LOCAL_TABLE)), plug)
+
+    def _outer_links(self) -> dict[str, Link]:
+        return {link.name: link for link in self._space.door.links() if link.name.startswith(PLUG_PREFIX)}
+
+    def _remember(self, plug: Plug) -> None:
+        self._by_address[plug.address] = plug
+        self._by_container.setdefault(plug.container_id, {})[plug.network_id] = plug
+
+    def _cut(self, address: str) -> None:
+        self._space.door.ask([rtnetlink.del_link(plug_name(address))], accept=(errno.ENODEV,))
+        if (plug := self._by_address.pop(address, None)) is not None:
+            others = self._by_container[plug.container_id]
+            del others[plug.network_id]
+            if not others:
+                del self._by_container[plug.container_id]
+
+
+def _alias_of(plug: Plug) -> str:
+    for told in (plug, plug._replace(namespace="")):
+        if len(alias := json.dumps(told, separators=(",", ":"))) <= ALIAS_BYTES:
+            return alias
+    raise InvalidArgument(f"the ids of container {plug.container_id} and network {plug.network_id} are too long")
+
+
+def _plug_of(link: Link) -> Plug | None:
+    try:
+        return Plug(*json.loads(link.alias))
+    except (ValueError, TypeError):
+        return None
+
+
+def _is_whole(link: Link, plug: Plug, network: NetworkSettings) -> bool:
+    return link.alias == _alias_of(plug) and link.hardware_address == hardware_address_of(network.gateway)
+
+
+def _await(passes: Callable[[], bool], plug: Plug) -> None:
+    """Return once packets pass: one that is lost is sent again only a second later. Taking longer is no failure."""
+    deadline = time.monotonic() + _PASSAGE_SECONDS
+    while not passes():
+        if time.monotonic() >= deadline:
+            log.warning("a link does not pass packets yet", container=plug.container_id, seconds=_PASSAGE_SECONDS)
+            return
+        time.sleep(_LOOK_AGAIN_SECONDS)

@@ -1,0 +1,149 @@
+"""All that is in the overlay namespace, kept in step with the views in the order that interrupts nobody.
+
+Methods block, and are called by one thread, which is in the machine's namespace.
+"""
+
+import time
+from collections.abc import Iterator
+from contextlib import ExitStack, closing, contextmanager
+from pathlib import Path
+
+from pyswarm.proto.errors import FailedPrecondition
+from pyswarm.proto.model.network_views import NetworkSettings
+from pyswarm.proto.model.networks import DataPath
+from pyswarm.worker.network import namespaces, rtnetlink
+from pyswarm.worker.network.overlay.layout import ENCRYPTING_DEVICE
+from pyswarm.worker.network.overlay.plugs import Plug, Plugs
+from pyswarm.worker.network.overlay.space import Space
+from pyswarm.worker.network.overlay.tables import Tables
+from pyswarm.worker.network.overlay.way import Encrypting, ways
+from pyswarm.worker.network.rtnetlink import GONE, KERNEL_PROTOCOL, Door, Route, Watch
+from pyswarm.worker.network.views import Changes, Views
+
+COMPARE_SECONDS = 300.0
+"""The kernel does not say who has changed a link. What others did while we were at work is found this much later."""
+
+
+class Router:
+    """Opens the namespace at `path`, which is made unless it is there."""
+
+    def __init__(self, path: Path, data_path: DataPath, encrypting: Encrypting) -> None:
+        with ExitStack() as stack:
+            machine = stack.enter_context(Door())
+            self.space = stack.enter_context(closing(Space(path)))
+            self._tables = stack.enter_context(closing(Tables(self.space)))
+            self._watch = stack.enter_context(closing(self.space.namespace.run(Watch)))
+            self._plugs = Plugs(self.space, data_path)
+            self._ways = ways(self.space, data_path, machine, encrypting)
+            self._opened = stack.pop_all()
+        self._is_in_step = False
+        self._was_touched = False
+        """Whether somebody else has changed links or routes."""
+        self._compare_at: float | None = None
+
+    def converge(self, views: Views) -> None:
+        """Compare everything with the views and do what differs. A tunnel that fails keeps nothing else back."""
+        self._is_in_step = False
+        with self._at_work():
+            self._tables.converge(views)
+            self._converge_links(views)
+        self._is_in_step = True
+
+    def follow(self, views: Views, changes: Changes) -> None:
+        turns = {
+            change.id: change.settings for change in changes.networks if change.settings.old != change.settings.new
+        }
+        gone = [old for old, _ in turns.values() if old is not None]
+        come = {id: new for id, (_, new) in turns.items() if new is not None}
+        is_other = any(old is not None and new is not None for old, new in turns.values())
+        place = changes.place
+        has_moved = place is not None and len({each and (each.number, each.port) for each in place}) > 1
+        if not self._is_in_step or is_other or has_moved or (come and self._plugs.is_any_on(set(come))):
+            self.converge(views)
+            return
+        self._is_in_step = False
+        with self._at_work():
+            # Routes name the gateway, and a backend is dealt nothing before it has its route.
+            self.space.follow(gone, come.values())
+            for way in self._ways:
+                way.follow(views, changes)
+            self._tables.follow(views, changes)
+        self._is_in_step = True
+
+    def repair(self, views: Views) -> None:
+        """Put back what somebody else has changed; costs three system calls when nobody has."""
+        if not self._is_in_step:
+            return  # who was told of the failure compares again
+        if self._tables.were_changed():
+            self._tables.converge(views)
+        is_due = self._compare_at is not None and time.monotonic() >= self._compare_at
+        if self._watch.causes() or self._was_touched or is_due or not namespaces.is_pinned(self.space.path):
+            with self._at_work():
+                self._converge_links(views)
+            self._compare_at = None
+
+    def plug(self, plug: Plug, network: NetworkSettings) -> None:
+        with self._at_work():
+            self._plugs.plug(plug, network)
+
+    def unplug(self, container_id: str, network_id: str) -> None:
+        with self._at_work():
+            self._plugs.unplug(container_id, network_id)
+
+    def plugged(self) -> dict[str, frozenset[str]]:
+        return self._plugs.networks_by_container()
+
+    def remove(self) -> None:
+        for way in self._ways:
+            way.remove()
+        self.space.remove()
+
+    def close(self) -> None:
+        self._opened.close()
+
+    def _converge_links(self, views: Views) -> None:
+        self._was_touched = True
+        networks = {id: view.settings for id, view in views.networks.items()}
+        routes = self.space.converge(networks.values()) + self._plugs.converge(networks)
+        failures: list[FailedPrecondition | OSError] = []
+        for way in self._ways:
+            try:
+                way.converge(views)
+            except (FailedPrecondition, OSError) as error:
+                failures.append(error)
+            routes += way.routes()
+        self._converge_routes(routes)
+        if failures:
+            raise failures[0]
+        self._was_touched = False
+
+    def _converge_routes(self, wanted: list[Route]) -> None:
+        door = self.space.door
+        encrypting = door.link(ENCRYPTING_DEVICE)
+        had = {
+            route
+            for route in door.routes()
+            if route.protocol != KERNEL_PROTOCOL
+            and (encrypting is None or route.link != encrypting.ifindex or route.gateway)
+        }
+        come = [route for route in wanted if route not in had]
+        replaced = {_destination(route) for route in come}
+        door.ask([rtnetlink.put_route(route) for route in come], accept=GONE)
+        gone = [route for route in had.difference(wanted) if _destination(route) not in replaced]
+        door.ask([rtnetlink.del_route(route) for route in gone], accept=GONE)
+
+    @contextmanager
+    def _at_work(self) -> Iterator[None]:
+        """Keep what we change ourselves from being taken for another's doing."""
+        self._was_touched |= bool(self._watch.causes())
+        try:
+            yield
+        finally:
+            causes = self._watch.causes()
+            self._was_touched |= bool(causes - {0, self.space.door.port})
+            if causes and self._compare_at is None:
+                self._compare_at = time.monotonic() + COMPARE_SECONDS
+
+
+def _destination(route: Route) -> tuple[str, int, int]:
+    return route.destination, route.prefix_length, route.metric

@@ -1,0 +1,125 @@
+"""The chains of the overlay namespace, as nft's text (pure). They are constant: only elements of sets and maps change.
+
+A connection for a virtual address draws a slot, and goes to the backend in it. A service with N backends has them in
+the slots below N, and draws below the next power of two until it hits one. So each backend has the same share for any
+N, and one that comes or goes changes three elements at most.
+"""
+
+from typing import Final, NamedTuple
+
+from pyswarm.worker.network.data_path import NAME_SERVER
+from pyswarm.worker.network.overlay.layout import ENCRYPTED_TUNNEL, ENCRYPTING_DEVICE, PLAIN_TUNNEL, PLUG_PREFIX, VOID
+
+TABLE: Final = "pyswarm_overlay"
+
+VIPS: Final = "vips"
+"""Virtual address: the chain that draws its slot. One without backends is absent."""
+BACKENDS: Final = "backends"
+"""Virtual address and slot: an endpoint's address."""
+SELVES: Final = "selves"
+"""A local endpoint's address, twice: the source that it is given when it calls itself."""
+SAME, PLAIN, ENCRYPTED = "same", "plain", "encrypted"
+"""A subnet, twice: of all networks, and of those whose packets may come through each of the tunnels."""
+
+DEALT_TCP, DEALT_OTHER = 1, 2
+"""Bits of the marks of conversations through a virtual address, by which the kernel picks them out of its table."""
+
+_SLOT_BITS = 16
+_DRAWS = 10
+"""Each hits more often than not; the rest, one connection in 1,024 at most, goes to the lower half of the slots."""
+
+
+class _Family(NamedTuple):
+    address_type: str
+    echo: str
+    unreachable: str
+    prohibited: str
+
+
+_FAMILIES = {
+    "ip": _Family("ipv4_addr", "icmp type echo-request", "icmp type host-unreachable", "icmp type admin-prohibited"),
+    "ip6": _Family(
+        "ipv6_addr", "icmpv6 type echo-request", "icmpv6 type addr-unreachable", "icmpv6 type admin-prohibited"
+    ),
+}
+
+
+def family_of(address: str) -> str:
+    """Return the family of the table that an address or a subnet belongs into."""
+    return "ip6" if ":" in address else "ip"
+
+
+def drawing_chain(backends: int) -> str:
+    """Return the chain for a service with that many backends, one at least. Those beyond 65,536 are never drawn."""
+    return f"below{1 << min((backends - 1).bit_length(), _SLOT_BITS)}"
+
+
+def table(family: str) -> str:
+    """Return the table of "ip" or "ip6", without elements."""
+    kind = _FAMILIES[family].address_type
+    blocks = {
+        f"map {VIPS}": [f"type {kind} : verdict"],
+        f"map {BACKENDS}": [f"type {kind} . mark : {kind}"],
+        f"map {SELVES}": [f"type {kind} . {kind} : {kind}"],
+        **{f"set {name}": [f"type {kind} . {kind}", "flags interval"] for name in (SAME, PLAIN, ENCRYPTED)},
+        **{f"chain {drawing_chain(1 << bits)}": _draws(family, 1 << bits) for bits in range(_SLOT_BITS + 1)},
+        **{f"chain {name}": lines for name, lines in _hooked(family).items()},
+    }
+    body = "".join(
+        f"\t{head} {{\n" + "".join(f"\t\t{line}\n" for line in lines) + "\t}\n" for head, lines in blocks.items()
+    )
+    return f"table {family} {TABLE} {{\n{body}}}\n"
+
+
+def _draws(ip: str, slots: int) -> list[str]:
+    # At random, not in turn: services that share a counter and are called in turn would each keep one backend.
+    bounds = [slots] * _DRAWS + [slots // 2] if slots > 2 else [slots]
+    return [f"meta mark set numgen random mod {n} dnat to {ip} daddr . meta mark map @{BACKENDS}" for n in bounds]
+
+
+def _hooked(ip: str) -> dict[str, list[str]]:
+    family, pair, plugs = _FAMILIES[ip], f"{ip} saddr . {ip} daddr", f'iifname "{PLUG_PREFIX}*"'
+    reset = "meta l4proto tcp reject with tcp reset"
+    chains = {
+        "arriving": [
+            "type filter hook prerouting priority -300; policy accept;",
+            f'iifname "{PLAIN_TUNNEL}" {pair} != @{PLAIN} drop',
+            f'iifname "{ENCRYPTED_TUNNEL}" {pair} != @{ENCRYPTED} drop',
+        ],
+        "dealing": ["type nat hook prerouting priority -100; policy accept;", f"{ip} daddr vmap @{VIPS}"],
+        "passing": [
+            "type filter hook forward priority 0; policy drop;",
+            # Before open connections are let through: their partner may be gone.
+            f'oifname "{VOID}" {reset}',
+            f'oifname "{VOID}" reject with {family.unreachable}',
+            "ct state established,related accept",
+            # The machine would route the tunnel's packet by the slot that was drawn.
+            "meta mark set 0",
+            f"ct status dnat ct mark set {DEALT_OTHER} meta l4proto tcp ct mark set {DEALT_TCP}",
+            f"{pair} @{SAME} accept",
+            reset,
+            f"reject with {family.prohibited}",
+        ],
+        "returning": ["type nat hook postrouting priority 100; policy accept;", f"snat to {pair} map @{SELVES}"],
+        "entering": [
+            "type filter hook input priority 0; policy drop;",
+            'iifname "lo" accept',
+            f"{family.echo} {pair} @{SAME} accept",
+        ],
+    }
+    if ip == "ip":
+        question = f"{plugs} ip daddr {NAME_SERVER} meta l4proto {{ tcp, udp }} th dport 53"
+        wrapped = f'iifname "{ENCRYPTING_DEVICE}" ip daddr 240.0.0.0/4 meta l4proto udp'
+        # Tracked, two questions from one port race for their entry, and one of them is lost.
+        chains["arriving"] += [f"{question} notrack", f"{wrapped} notrack"]
+        chains["entering"] += [f"{question} accept", f"{wrapped} accept"]
+        chains["leaving"] = [
+            "type filter hook output priority -300; policy accept;",
+            f"ip saddr {NAME_SERVER} meta l4proto {{ tcp, udp }} th sport 53 notrack",
+            f'oifname "{ENCRYPTING_DEVICE}" notrack',
+        ]
+    else:
+        # What `rp_filter` does for IPv4.
+        chains["arriving"].append(f"{plugs} fib saddr . iif oif missing drop")
+    chains["entering"] += [f"{plugs} {reset}", f"{plugs} reject"]
+    return chains

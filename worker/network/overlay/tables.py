@@ -1,0 +1,98 @@
+"""The overlay's tables in the kernel: set up, read back and compared, and changed element by element.
+
+How nft lists a table differs from version to version, so the listing cannot be compared with the text in rules.py.
+A digest of both is kept instead, as the alias of the namespace's loopback: it lives exactly as long as the tables do.
+"""
+
+from hashlib import sha256
+
+from pyswarm.proto.errors import Internal
+from pyswarm.proto.log import get_logger
+from pyswarm.worker.network import rtnetlink
+from pyswarm.worker.network.nft import PacketFilter
+from pyswarm.worker.network.overlay import elements, rules
+from pyswarm.worker.network.overlay.balancing import Balancing
+from pyswarm.worker.network.overlay.elements import Elements, Listing
+from pyswarm.worker.network.overlay.rules import TABLE
+from pyswarm.worker.network.overlay.space import Space
+from pyswarm.worker.network.views import Changes, Views
+
+log = get_logger(__name__)
+
+
+class Tables:
+    """Methods block, and are called by one thread."""
+
+    def __init__(self, space: Space) -> None:
+        self._door = space.door
+        self._filter = space.namespace.run(PacketFilter)
+        self._families = ("ip", "ip6") if space.has_ipv6 else ("ip",)
+        self._balancing = Balancing(Views(), {})
+        self._generation = 0
+        """The generation that the rules have if nobody else changes them."""
+
+    def converge(self, views: Views) -> None:
+        """Have chains and elements be as the views ask; what is so already is not touched."""
+        self._generation = self._filter.generation()
+        try:
+            self._fill(views, self._framed())
+        except Internal as error:
+            log.warning("the overlay's rules cannot be changed in place: they are set up anew", reason=error.message)
+            self._load(anew=self._families)
+            self._fill(views, {})
+
+    def follow(self, views: Views, changes: Changes) -> None:
+        self._change(*self._balancing.follow(views, changes.networks))
+
+    def were_changed(self) -> bool:
+        """Whether somebody else has changed rules of the namespace since the last `converge`."""
+        return self._filter.generation() != self._generation
+
+    def close(self) -> None:
+        self._filter.close()
+
+    def _framed(self) -> Elements:
+        """Have the chains be ours, and return the elements that there are."""
+        listed = self._listed()
+        digest = self._door.existing_link("lo").alias
+        if digest != self._digest(listed):
+            if digest:
+                log.warning("the overlay's chains were changed, or are another version's: they are replaced")
+            names = {family: elements.read(rules.table(family)).names for family in self._families}
+            listed = self._load(anew=tuple(f for f in self._families if listed[f].names != names[f]))
+        return {key: value for listing in listed.values() for key, value in listing.elements.items()}
+
+    def _load(self, *, anew: tuple[str, ...]) -> dict[str, Listing]:
+        """Replace all chains in one transaction. The elements stay, but in the tables that are made `anew`."""
+        self._run(
+            "".join(
+                f"add table {family} {TABLE}\n{'delete' if family in anew else 'flush'} table {family} {TABLE}\n"
+                + rules.table(family)
+                for family in self._families
+            )
+        )
+        listed = self._listed()
+        self._door.ask([rtnetlink.set_link("lo", alias=self._digest(listed))])
+        return listed
+
+    def _listed(self) -> dict[str, Listing]:
+        there = self._filter.run("list tables").splitlines()
+        heads = {family: f"table {family} {TABLE}" for family in self._families}
+        return {
+            f: elements.read(self._filter.run(f"list {head}") if head in there else "") for f, head in heads.items()
+        }
+
+    def _digest(self, listed: dict[str, Listing]) -> str:
+        return sha256("".join(rules.table(f) + listed[f].frame for f in self._families).encode()).hexdigest()
+
+    def _fill(self, views: Views, present: Elements) -> None:
+        self._balancing = Balancing(views, present)
+        self._change(present, self._balancing.elements(views))
+
+    def _change(self, had: Elements, wanted: Elements) -> None:
+        for script in elements.scripts(had, wanted):
+            self._run(script)
+
+    def _run(self, script: str) -> None:
+        self._filter.run(script)
+        self._generation += 1

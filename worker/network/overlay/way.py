@@ -1,0 +1,139 @@
+"""The way to the endpoints of other nodes: a tunnel, there only while it has peers, and a route for each address.
+
+That of encrypted networks runs inside of the encrypting device, between the nodes' stand-ins, and has no other exit.
+"""
+
+from collections.abc import Collection, Iterable
+from pathlib import Path
+from typing import Protocol
+
+from msgspec.structs import replace
+
+from pyswarm.proto.model.network_views import OwnPlace, Peer
+from pyswarm.proto.model.networks import DataPath
+from pyswarm.worker.network import rtnetlink
+from pyswarm.worker.network.data_path import ENCRYPTED_VNI, OVERLAY_VNI, stand_in, tunnel_overhead_bytes
+from pyswarm.worker.network.overlay import layout
+from pyswarm.worker.network.overlay.remotes import Hop, Remotes
+from pyswarm.worker.network.overlay.space import Space
+from pyswarm.worker.network.rtnetlink import GONE, Door, Route
+from pyswarm.worker.network.tunnel import End, Tunnel, stand_in6
+from pyswarm.worker.network.views import Changes, Turn, Views
+
+
+class Encrypting(Protocol):
+    """Keeps `layout.ENCRYPTING_DEVICE`, which leads from this node's stand-in to those of its peers.
+
+    Methods block, and are called by a thread in the machine's namespace.
+    """
+
+    def converge(self, *, namespace: Path, place: OwnPlace, peers: Collection[Peer], mtu: int) -> None:
+        """Have the device be in `namespace`, with its address, its route and these peers."""
+
+    def follow(self, turns: Iterable[Turn[Peer]], /) -> None:
+        """Take in peers that came, went or changed."""
+
+    def remove(self, namespace: Path, /) -> None:
+        """Remove the device, if it is there."""
+
+    def close(self) -> None:
+        """Let go of sockets; the device stays."""
+
+
+class Way:
+    """For the networks that are not encrypted."""
+
+    _is_encrypted = False
+
+    def __init__(self, space: Space, data_path: DataPath, tunnel: Tunnel) -> None:
+        self._space = space
+        self._data_path = data_path
+        self._tunnel = tunnel
+        self._remotes = Remotes(Views(), data_path, is_encrypted=self._is_encrypted)
+
+    def converge(self, views: Views) -> None:
+        """Have the tunnel be as the views ask. The caller compares `routes` with those that there are."""
+        self._remotes = Remotes(views, self._data_path, is_encrypted=self._is_encrypted)
+        self._tunnel.index = 0
+        if self._remotes.peers:
+            self._set_up(views.place)
+        else:
+            self.remove()
+
+    def routes(self) -> list[Route]:
+        hops = self._remotes.hops() if self._tunnel.index else {}
+        return [self._route(address, hop) for address, hop in hops.items()]
+
+    def follow(self, views: Views, changes: Changes) -> None:
+        turns, had, wanted = self._remotes.follow(views, changes)
+        if not self._remotes.peers:
+            if turns:
+                self.remove()
+            return
+        if not self._tunnel.index:
+            self._set_up(views.place)
+        elif turns:
+            self._follow_peers(turns)
+        come = [self._route(address, hop) for address, hop in wanted.items() if had.get(address) != hop]
+        gone = [self._route(address, hop) for address, hop in had.items() if address not in wanted]
+        self._space.door.ask([rtnetlink.put_route(route) for route in come])
+        self._space.door.ask([rtnetlink.del_route(route) for route in gone], accept=GONE)
+
+    def remove(self) -> None:
+        self._tunnel.remove()
+
+    def _set_up(self, place: OwnPlace) -> None:
+        self._set_up_tunnel(place, self._data_path.address, self._remotes.peers.values())
+
+    def _set_up_tunnel(self, place: OwnPlace, address: str, peers: Collection[Peer]) -> None:
+        mtu = max(self._mtu(), layout.IPV6_MTU_MIN)
+        self._tunnel.converge(End(place.number, address, place.port, mtu, self._space.has_ipv6), peers)
+        self._space.trust(self._tunnel.name)
+
+    def _follow_peers(self, turns: list[Turn[Peer]]) -> None:
+        self._tunnel.follow(turns)
+
+    def _mtu(self) -> int:
+        return layout.tunnel_mtu(self._data_path.address, self._data_path.mtu, is_encrypted=self._is_encrypted)
+
+    def _route(self, address: str, hop: Hop) -> Route:
+        link = self._tunnel.index
+        if ":" in address:
+            return Route(address, 128, link, stand_in6(hop.node_number), mtu=hop.mtu)
+        return Route(address, 32, link, stand_in(hop.node_number), is_on_link=True, mtu=hop.mtu, source=hop.gateway)
+
+
+class EncryptedWay(Way):
+    """For the networks that are encrypted."""
+
+    _is_encrypted = True
+
+    def __init__(self, space: Space, data_path: DataPath, tunnel: Tunnel, encrypting: Encrypting) -> None:
+        super().__init__(space, data_path, tunnel)
+        self._encrypting = encrypting
+
+    def remove(self) -> None:
+        super().remove()
+        self._encrypting.remove(self._space.path)
+
+    def _set_up(self, place: OwnPlace) -> None:
+        own, peers = stand_in(place.number), list(self._remotes.peers.values())
+        mtu = self._mtu() + tunnel_overhead_bytes(own)
+        self._encrypting.converge(namespace=self._space.path, place=place, peers=peers, mtu=mtu)
+        self._set_up_tunnel(place, own, [_inside(peer) for peer in peers])
+
+    def _follow_peers(self, turns: list[Turn[Peer]]) -> None:
+        self._encrypting.follow(turns)
+        self._tunnel.follow([Turn(old and _inside(old), new and _inside(new)) for old, new in turns])
+
+
+def ways(space: Space, data_path: DataPath, machine: Door, encrypting: Encrypting) -> tuple[Way, Way]:
+    """Return both ways; `machine` is a door of the namespace that has the data address."""
+    plain = Tunnel(layout.PLAIN_TUNNEL, OVERLAY_VNI, space.door, made_at=(machine, space.path))
+    encrypted = Tunnel(layout.ENCRYPTED_TUNNEL, ENCRYPTED_VNI, space.door)
+    return Way(space, data_path, plain), EncryptedWay(space, data_path, encrypted, encrypting)
+
+
+def _inside(peer: Peer) -> Peer:
+    """Return a peer as it is known inside of the encrypting device."""
+    return replace(peer, address=stand_in(peer.number))
