@@ -34,6 +34,7 @@ _ALL: Mapping[str, Lazy] = {
     "node": Lazy(f"{_COMMANDS}.node:node", "Manage the cluster's nodes"),
     "service": Lazy(f"{_COMMANDS}.service:service", "Manage services"),
     "stack": Lazy(f"{_COMMANDS}.stack:stack", "Manage stacks: services described in a Compose file"),
+    "network": Lazy(f"{_COMMANDS}.network:network", "Manage networks: where services find each other by name"),
     "secret": Lazy(f"{_COMMANDS}.payload:secret", "Manage secrets: what tasks must know and nobody else"),
     "config": Lazy(f"{_COMMANDS}.payload:config", "Manage configs: files for tasks"),
     "container": Lazy(f"{_COMMANDS}.container:container", "Manage the containers on this node"),
@@ -91,7 +92,6 @@ _INSTEAD: Mapping[str, str] = {
     ),
     "compose": "Deploy the file as a stack: `pyswarm stack deploy -c compose.yaml NAME`.",
     "context": "Name a manager instead: `pyswarm --host HOST`, or PYSWARM_HOST.",
-    "network": "Overlay networks are not available yet: services publish ports.",
     "port": "`pyswarm service ls` shows published ports.",
     "restart": "Have the tasks of a service replaced: `pyswarm service update --force SERVICE`.",
 }

@@ -2,7 +2,8 @@
 
 from msgspec import Struct
 
-from pyswarm.proto.model.objects import Node, Revision, Service, Task
+from pyswarm.proto.model.network_views import NetworkNews
+from pyswarm.proto.model.objects import Network, Node, Revision, Service, Task
 
 
 class ServiceRow(Struct, frozen=True):
@@ -31,8 +32,20 @@ class TaskList(Struct, frozen=True):
         return node.spec.name or node.description.hostname or node_id if node else node_id
 
 
+class NetworkList(Struct, frozen=True):
+    """Stored networks. Something is on those with `used_ids`; `views` say what, where that was asked for.
+
+    `awaits_upgrade`: not all managers know networks yet, so none can be made.
+    """
+
+    networks: tuple[Network, ...] = ()
+    used_ids: frozenset[str] = frozenset()
+    views: tuple[NetworkNews, ...] = ()
+    awaits_upgrade: bool = False
+
+
 class StackChange(Struct, frozen=True):
-    """`action` is created, updated, unchanged or removed."""
+    """`action` is created, updated, unchanged, removed, or kept for others that use it."""
 
     id: str
     name: str

@@ -106,6 +106,7 @@ _SECTIONS: Mapping[str, v.Vocabulary] = {
     "….volumes.tmpfs": v.TMPFS,
     "….volumes.volume": v.VOLUME_OPTIONS,
     "….secrets, ….configs": v.PAYLOAD_USE,
+    "….networks.NAME": v.NETWORK_USE,
     "….deploy": v.DEPLOY,
     "….deploy.resources": v.RESOURCES,
     "….deploy.resources.limits": v.LIMITS,
@@ -115,6 +116,10 @@ _SECTIONS: Mapping[str, v.Vocabulary] = {
     "….deploy.update_config, ….deploy.rollback_config": v.UPDATE_CONFIG,
     "….deploy.move_config": v.MOVE_CONFIG,
     "….deploy.schedule": v.SCHEDULE,
+    "networks.NAME": v.NETWORK,
+    "networks.NAME.external": v.EXTERNAL,
+    "networks.NAME.ipam": v.IPAM,
+    "networks.NAME.ipam.config": v.SUBNET,
     "volumes.NAME": v.VOLUME,
     "secrets.NAME, configs.NAME": v.PAYLOAD,
 }

@@ -17,6 +17,7 @@ from pyswarm.cli.settings import Settings
 from pyswarm.proto.backup_facts import BackupFacts
 from pyswarm.proto.codec.messages import R, check_understood, from_message, to_message
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, Locked, NotAManager, NotFound, Unavailable
+from pyswarm.proto.model.networks import NetworkSpec
 from pyswarm.proto.model.objects import Cluster, Config, JoinTokens, Node, Revision, Secret, Service, Task
 from pyswarm.proto.model.spec import ClusterSpec, ConfigSpec, NodeSpec, SecretSpec, ServiceSpec
 from pyswarm.proto.model.states import Role
@@ -32,6 +33,7 @@ STATUS_TIMEOUT_SECONDS = 10.0
 
 class ControlClient:
     def __init__(self, channel: Any) -> None:
+        self.channel = channel
         self._stub = cast("control_pb2_grpc.ControlAsyncStub", control_pb2_grpc.ControlStub(channel))
         self._raft = cast("raft_pb2_grpc.RaftOperationsAsyncStub", raft_pb2_grpc.RaftOperationsStub(channel))
         self._logs = cast("logs_pb2_grpc.LogsAsyncStub", logs_pb2_grpc.LogsStub(channel))
@@ -203,11 +205,13 @@ class ControlClient:
         *,
         secrets: Sequence[SecretSpec] = (),
         configs: Sequence[ConfigSpec] = (),
+        networks: Sequence[NetworkSpec] = (),
         prune: bool,
-    ) -> list[StackChange]:
-        request = _apply_request(name, services, secrets, configs, prune)
+    ) -> tuple[list[StackChange], Sequence[str]]:
+        """Return what was changed, and what the managers warn of."""
+        request = _apply_request(name, services, secrets, configs, networks, prune)
         answer = await self._stub.ApplyStack(request, timeout=CALL_TIMEOUT_SECONDS)
-        return [StackChange(change.id, change.name, change.action, change.kind) for change in answer.changes]
+        return [StackChange(c.id, c.name, c.action, c.kind) for c in answer.changes], tuple(answer.warnings)
 
     async def plan_stack(
         self,
@@ -216,10 +220,11 @@ class ControlClient:
         *,
         secrets: Sequence[SecretSpec] = (),
         configs: Sequence[ConfigSpec] = (),
+        networks: Sequence[NetworkSpec] = (),
         prune: bool,
     ) -> pb.StackPlan:
         """Return what `apply_stack` would do."""
-        request = _apply_request(name, services, secrets, configs, prune)
+        request = _apply_request(name, services, secrets, configs, networks, prune)
         told: pb.StackPlan = await self._stub.PlanStack(request, timeout=CALL_TIMEOUT_SECONDS)
         return told
 
@@ -289,6 +294,7 @@ def _apply_request(
     services: Sequence[ServiceSpec],
     secrets: Sequence[SecretSpec],
     configs: Sequence[ConfigSpec],
+    networks: Sequence[NetworkSpec],
     prune: bool,
 ) -> pb.ApplyStackRequest:
     return pb.ApplyStackRequest(
@@ -296,6 +302,7 @@ def _apply_request(
         services=[to_message(spec, types_pb2.ServiceSpec) for spec in services],
         secrets=[pb.NewSecret(spec=to_message(s, types_pb2.SecretSpec), data=s.data) for s in secrets],
         configs=[to_message(spec, types_pb2.ConfigSpec) for spec in configs],
+        networks=[to_message(spec, types_pb2.NetworkSpec) for spec in networks],
         prune=prune,
     )
 

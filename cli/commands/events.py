@@ -20,14 +20,14 @@ from pyswarm.proto.clock import SYSTEM_CLOCK
 from pyswarm.proto.codec.template import render, unescape
 from pyswarm.proto.v1 import control_pb2 as pb
 
-EVENT_FILTERS = ("type", "event", "id", "name", "node", "service", "secret", "config", "stack", "task")
-_BY_TYPE = ("node", "service", "secret", "config", "stack", "task")
+_BY_TYPE = ("node", "service", "network", "secret", "config", "stack", "task")
+EVENT_FILTERS = ("type", "event", "id", "name", *_BY_TYPE)
 
 
 @click.command(
     cls=Command,
-    help="Tell what happens to nodes, services, tasks, secrets, configs and stacks, until interrupted. With --since "
-    "also what has happened, as far as the manager that answers remembers.",
+    help="Tell what happens to nodes, services, tasks, networks, secrets, configs and stacks, until interrupted. With "
+    "--since also what has happened, as far as the manager that answers remembers.",
 )
 @event_bounds_options
 @filter_option

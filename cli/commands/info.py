@@ -1,7 +1,8 @@
 """`pyswarm info`: this node, its daemons, and the cluster as its manager sees it."""
 
+import asyncio
 import json
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import click
 
@@ -10,12 +11,17 @@ from pyswarm.cli.client.supervisor import ask
 from pyswarm.cli.commands.shared import object_format_option
 from pyswarm.cli.noun import Command
 from pyswarm.cli.settings import Settings, pass_settings
-from pyswarm.cli.view.info import info_text, manager_info, node_info, with_dockers_names
+from pyswarm.cli.view.info import info_text, manager_info, network_info, node_info, with_dockers_names
 from pyswarm.proto.codec.template import render, unescape
-from pyswarm.proto.errors import Locked, SwarmError
+from pyswarm.proto.errors import Locked, SwarmError, Unavailable
 from pyswarm.proto.settings_file import settings_in_force
 
+if TYPE_CHECKING:
+    from pyswarm.cli.client.control import ControlClient
+
 STATUS_TIMEOUT_SECONDS = 10.0
+LEADER_SECONDS = 2.0
+"""How long the leader is waited for: `info` is what people ask when there may be none."""
 
 
 @click.command(cls=Command, help="Show this node, its daemons and its cluster.")
@@ -57,7 +63,8 @@ async def _manager(settings: Settings) -> dict[str, Any]:
 
     async with connect(settings) as client:
         told = await client.info()
-    return manager_info(
+        networks = await _network_settings(client) if told.leader_node_id else {}
+    return networks | manager_info(
         node_id=told.node_id,
         cluster_id=told.cluster_id,
         leader_node_id=told.leader_node_id,
@@ -69,3 +76,12 @@ async def _manager(settings: Settings) -> dict[str, Any]:
         nodes=told.nodes,
         server_version=told.server_version,
     )
+
+
+async def _network_settings(client: "ControlClient") -> dict[str, Any]:
+    """Return what the cluster's settings say of networks; nothing while no leader tells them."""
+    try:
+        async with asyncio.timeout(LEADER_SECONDS):
+            return network_info((await client.cluster()).spec)
+    except (TimeoutError, Unavailable):
+        return {}

@@ -7,14 +7,19 @@ import click
 
 from pyswarm.cli.client.containers import connect_containers
 from pyswarm.cli.client.control import connect
+from pyswarm.cli.client.networks import NetworksClient
 from pyswarm.cli.client.run import run
 from pyswarm.cli.client.runtime import connect_runtime
+from pyswarm.cli.commands.network_inspect import described_network
 from pyswarm.cli.commands.shared import each_of, echo_each_failure, echo_objects, object_format_option
 from pyswarm.cli.noun import Command
+from pyswarm.cli.records import TaskList
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.cli.view.docker_json import node_json, service_json
 from pyswarm.cli.view.images import find_image, image_json
 from pyswarm.cli.view.payloads import payload_json
+from pyswarm.cli.view.task_json import task_json
+from pyswarm.cli.view.tasks import task_name
 from pyswarm.cli.view.volumes import volume_json
 from pyswarm.proto.errors import InvalidReference, NotFound, SwarmError
 
@@ -42,7 +47,20 @@ async def _volume(settings: Settings, name: str) -> Json:
 
 async def _service(settings: Settings, name: str) -> Json:
     async with connect(settings) as client:
-        return service_json(await client.service(name))
+        service = await client.service(name)
+        return service_json(service, await NetworksClient.beside(client).of_services([service]))
+
+
+async def _task(settings: Settings, name: str) -> Json:
+    """A task goes by its id, the beginning of that, or its container's name, which ends with it."""
+    task_id = name.rpartition(".")[2]
+    async with connect(settings) as client:
+        listed = await client.tasks(ids=[task_id]) if task_id else TaskList((), {}, {}, {})
+        found = [task for task in listed.tasks if name in (task_id, f"{task_name(task, listed)}.{task.id}")]
+        if len(found) != 1:
+            raise NotFound(f"no such task: {name}")
+        used = {use.network_id for each in listed.revisions.values() for use in each.task_template.networks}
+        return task_json(found[0], listed, await NetworksClient.beside(client).by_id(used))
 
 
 async def _node(settings: Settings, name: str) -> Json:
@@ -63,8 +81,10 @@ async def _config(settings: Settings, name: str) -> Json:
 _KINDS: Mapping[str, Callable[[Settings, str], Awaitable[Json]]] = {
     "container": _container,
     "image": _image,
+    "network": described_network,
     "volume": _volume,
     "service": _service,
+    "task": _task,
     "node": _node,
     "secret": _secret,
     "config": _config,

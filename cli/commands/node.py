@@ -25,6 +25,7 @@ from pyswarm.cli.commands.shared import (
     parse_filters,
     quiet_option,
     say,
+    warn_of,
 )
 from pyswarm.cli.commands.task_list import TASK_FILTERS, echo_tasks
 from pyswarm.cli.flags.types import AVAILABILITY, DURATION, ROLE
@@ -34,8 +35,7 @@ from pyswarm.cli.records import TaskList
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.cli.view.docker_json import node_json
 from pyswarm.cli.view.filters import keep_nodes
-from pyswarm.cli.view.nodes import NODE_COLUMNS, node_pretty, node_row
-from pyswarm.cli.view.table import Row
+from pyswarm.cli.view.nodes import NODE_COLUMNS, node_pretty, node_row, trouble_warnings
 from pyswarm.proto.errors import NotFound, SwarmError
 from pyswarm.proto.model.objects import Node
 from pyswarm.proto.model.spec import NodeSpec
@@ -58,12 +58,13 @@ def node() -> None:
 def list_nodes(settings: Settings, filters: Sequence[str], format_: str, quiet: bool) -> None:
     wanted = parse_filters(filters, NODE_FILTERS, choices=_CHOICES)
 
-    async def rows() -> list[Row]:
+    async def find() -> tuple[str, list[Node]]:
         async with connect(settings) as client:
-            info = await client.info()
-            return [node_row(n, self_id=info.node_id) for n in keep_nodes(await client.nodes(), wanted)]
+            return (await client.info()).node_id, keep_nodes(await client.nodes(), wanted)
 
-    echo_list(run(rows()), NODE_COLUMNS, format_=format_, quiet=quiet)
+    self_id, nodes = run(find())
+    echo_list([node_row(n, self_id=self_id) for n in nodes], NODE_COLUMNS, format_=format_, quiet=quiet)
+    warn_of(trouble_warnings(nodes))
 
 
 @node.command(help="Show nodes in full; `self` is the manager that answers.")

@@ -5,8 +5,10 @@ from collections.abc import Mapping, Sequence
 import click
 
 from pyswarm.cli.client.containers import connect_containers
+from pyswarm.cli.client.local_socket import is_served
 from pyswarm.cli.client.run import run
 from pyswarm.cli.commands.image_prune import remove_images
+from pyswarm.cli.commands.network import remove_unused_networks
 from pyswarm.cli.commands.shared import echo_each_failure, failures_of, parse_filters
 from pyswarm.cli.flags.since import earliest
 from pyswarm.cli.noun import Command
@@ -60,7 +62,11 @@ async def _remove_containers(settings: Settings, wanted: Mapping[str, Sequence[s
     return sum(sizes.get(container_id, 0) for container_id in removed), failures
 
 
-@click.command("prune", cls=Command, help="Remove containers that have ended, and images; volumes are kept.")
+@click.command(
+    "prune",
+    cls=Command,
+    help="Remove containers that have ended, images and, on a manager, unused networks; volumes are kept.",
+)
 @click.option(
     "-a", "--all", "everything", is_flag=True, help="Every image that no container uses, not only nameless ones"
 )
@@ -72,10 +78,20 @@ async def _remove_containers(settings: Settings, wanted: Mapping[str, Sequence[s
 @pass_settings
 def prune_system(settings: Settings, everything: bool, force: bool, filters: Sequence[str]) -> None:
     wanted = parse_filters(filters, _FILTERS)
+    is_manager = is_served(settings.paths.manager_socket)
     if not force:
         which = "every image that no container uses" if everything else "images without a name"
-        click.confirm(f"This removes all containers that have ended, and {which}. Go on?", abort=True, err=True)
+        networks = ", the cluster's networks that nothing uses" if is_manager else ""
+        click.confirm(
+            f"This removes all containers that have ended{networks}, and {which}. Go on?", abort=True, err=True
+        )
     freed, failures = run(_remove_containers(settings, wanted))
+    if is_manager:
+        try:
+            run(remove_unused_networks(settings, wanted))
+        except SwarmError as error:
+            # A full disk may be why the manager does not answer: images still have to go.
+            failures.append(error)
     before = earliest(wanted.get("until", ()), now=SYSTEM_CLOCK.now())
     # What labels images have is not known here: a filter for them is one for containers.
     if not wanted.keys() - {"until"}:

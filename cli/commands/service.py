@@ -1,10 +1,11 @@
 """`pyswarm service …`: the group and the commands that look; those that write are in files of their own."""
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 
 import click
 
 from pyswarm.cli.client.control import connect
+from pyswarm.cli.client.networks import NetworksClient
 from pyswarm.cli.client.run import run
 from pyswarm.cli.commands.service_create import create
 from pyswarm.cli.commands.service_logs import logs
@@ -32,7 +33,7 @@ from pyswarm.cli.view.filters import keep_services
 from pyswarm.cli.view.services import SERVICE_COLUMNS, service_pretty, service_row
 from pyswarm.proto.clock import SYSTEM_CLOCK
 from pyswarm.proto.errors import SwarmError
-from pyswarm.proto.model.objects import Service
+from pyswarm.proto.model.objects import Network, Service
 
 SERVICE_FILTERS = ("id", "name", "label", "mode")
 
@@ -100,15 +101,16 @@ def ps(
 @click.argument("names", metavar="SERVICE...", nargs=-1, required=True)
 @pass_settings
 def inspect(settings: Settings, pretty: bool, format_: str, names: Sequence[str]) -> None:
-    async def find() -> tuple[list[Service], list[SwarmError]]:
+    async def find() -> tuple[list[Service], Mapping[str, Network], list[SwarmError]]:
         async with connect(settings) as client:
-            return await each_of(names, client.service)
+            services, failures = await each_of(names, client.service)
+            return services, await NetworksClient.beside(client).of_services(services), failures
 
-    found, failures = run(find())
+    found, networks, failures = run(find())
     if pretty:
         click.echo("\n\n".join(service_pretty(s, now=SYSTEM_CLOCK.now()) for s in found))
     else:
-        echo_objects([service_json(s) for s in found], format_)
+        echo_objects([service_json(s, networks) for s in found], format_)
     echo_each_failure(failures)
 
 

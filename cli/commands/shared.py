@@ -2,7 +2,7 @@
 
 import json
 import sys
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import nullcontext
 from pathlib import Path
 from types import MappingProxyType
@@ -125,6 +125,11 @@ def text_of(file: str) -> str:
 def say(text: str) -> None:
     """Tell on standard error what is going on, so that standard output holds the result alone."""
     click.echo(text, err=True)
+
+
+def warn_of(warnings: Iterable[str]) -> None:
+    for warning in warnings:
+        say(f"Warning: {warning}")
 
 
 async def each_of(names: Sequence[str], do: Callable[[str], Awaitable[T]]) -> tuple[list[T], list[SwarmError]]:

@@ -19,6 +19,7 @@ from pyswarm.cli.commands.shared import (
     parse_filters,
     quiet_option,
     say,
+    warn_of,
 )
 from pyswarm.cli.commands.stack_files import (
     compose_file_option,
@@ -32,6 +33,7 @@ from pyswarm.cli.commands.stack_files import (
     tell_changes,
     texts_of,
 )
+from pyswarm.cli.commands.stack_networks import fitted_to_cluster
 from pyswarm.cli.commands.stack_plan import plan, rollback
 from pyswarm.cli.commands.task_list import TASK_FILTERS, echo_tasks
 from pyswarm.cli.flags.unsupported import registry_auth_option
@@ -188,11 +190,15 @@ async def _deploy(
 ) -> None:
     secrets, configs = payloads_of(parsed, files)
     async with connect(settings) as client:
+        parsed = await fitted_to_cluster(client, parsed)
         rows = await client.services(stack=name)
         services = await pin_images(settings, parsed.services, before=images_of(rows), when=when)
         before = {row.service.spec.name: row.service.id for row in rows}
         known = {} if detach else {n: await goal_before(client, i, n) for n, i in before.items()}
-        changes = await client.apply_stack(name, services, secrets=secrets, configs=configs, prune=prune)
+        changes, warnings = await client.apply_stack(
+            name, services, secrets=secrets, configs=configs, networks=parsed.networks, prune=prune
+        )
+        warn_of(warnings)
         tell_changes(changes)
         written = [c for c in changes if c.kind == "service" and c.action != "removed"]
         goals = [known.get(c.name, Goal(c.id, c.name)) for c in written]

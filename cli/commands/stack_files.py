@@ -7,7 +7,7 @@ from typing import Any
 
 import click
 
-from pyswarm.cli.commands.shared import content_of, say, text_of
+from pyswarm.cli.commands.shared import content_of, text_of, warn_of
 from pyswarm.cli.records import StackChange
 from pyswarm.proto.codec.stack_file import StackData, StackFile, parse_dot_env, parse_stack
 from pyswarm.proto.codec.validate_payload import CONFIG_BYTES_MAX
@@ -60,8 +60,7 @@ def parse_texts(
         read_text=reader_beside(files),
         folder=str(_folder(files).absolute()),
     )
-    for warning in parsed.warnings:
-        say(f"Warning: {warning}")
+    warn_of(parsed.warnings)
     return parsed
 
 
@@ -87,7 +86,9 @@ def tell_changes(changes: Sequence[StackChange]) -> None:
     for change in changes:
         if change.action in _PROGRESSIVE:
             click.echo(f"{_PROGRESSIVE[change.action]} {change.kind} {change.name}")
-        else:
+        elif change.action == "kept":
+            click.echo(f"{change.kind.title()} {change.name} is kept: others use it")
+        elif change.kind != "network":  # one that is there is never changed
             click.echo(f"{change.kind.title()} {change.name} is {change.action}")
 
 

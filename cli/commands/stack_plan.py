@@ -10,6 +10,7 @@ from pyswarm.cli.client.control import connect
 from pyswarm.cli.client.run import run
 from pyswarm.cli.commands.following import follow_unless, run_and_follow
 from pyswarm.cli.commands.pinning import images_of, pin_images, resolve_image_option
+from pyswarm.cli.commands.shared import warn_of
 from pyswarm.cli.commands.stack_files import (
     compose_file_option,
     env_file_option,
@@ -19,6 +20,7 @@ from pyswarm.cli.commands.stack_files import (
     read_stack,
     tell_changes,
 )
+from pyswarm.cli.commands.stack_networks import fitted_to_cluster
 from pyswarm.cli.noun import Command
 from pyswarm.cli.progress.convergence import Goal
 from pyswarm.cli.progress.follow import goal_before
@@ -51,11 +53,15 @@ def plan(
 
     async def ask() -> pb.StackPlan:
         async with connect(settings) as client:
+            fitted = await fitted_to_cluster(client, parsed)
             before = images_of(await client.services(stack=name))
-            services = await pin_images(settings, parsed.services, before=before, when=resolve_image)
-            return await client.plan_stack(name, services, secrets=secrets, configs=configs, prune=prune)
+            services = await pin_images(settings, fitted.services, before=before, when=resolve_image)
+            return await client.plan_stack(
+                name, services, secrets=secrets, configs=configs, networks=fitted.networks, prune=prune
+            )
 
     found = run(ask())
+    warn_of(found.warnings)
     if format_ == "json":
         click.echo(json.dumps(MessageToDict(found, preserving_proto_field_name=True), ensure_ascii=False))
     else:

@@ -1,6 +1,6 @@
 """`pyswarm update`: change the cluster's settings while it runs."""
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 
 import click
 from msgspec.structs import replace
@@ -11,6 +11,7 @@ from pyswarm.cli.flags.types import DURATION
 from pyswarm.cli.noun import Command
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.cli.view.membership import how_to_unlock
+from pyswarm.proto.codec.constraint import parse_constraint
 
 
 @click.command(cls=Command, help="Change the cluster's settings.")
@@ -25,6 +26,12 @@ from pyswarm.cli.view.membership import how_to_unlock
 )
 @click.option("--cert-expiry", type=DURATION, default=None, help="Validity of node certificates issued from now on")
 @click.option("--dispatcher-heartbeat", type=DURATION, default=None, help="Period of the nodes' heartbeats")
+@click.option(
+    "--mesh-nodes",
+    multiple=True,
+    metavar="CONSTRAINT",
+    help='Only nodes that meet all of these take connections for the published ports of others ("": all nodes)',
+)
 @click.option("--task-history-limit", type=int, default=None, help="Dead tasks kept for each slot")
 @click.pass_context
 @pass_settings
@@ -34,12 +41,14 @@ def update(
     autolock: bool | None,
     cert_expiry: float | None,
     dispatcher_heartbeat: float | None,
+    mesh_nodes: Sequence[str],
     task_history_limit: int | None,
 ) -> None:
     given = {
         "autolock": autolock,
         "node_cert_expiry_seconds": cert_expiry,
         "heartbeat_period_seconds": dispatcher_heartbeat,
+        "mesh_nodes": _constraints(mesh_nodes) if mesh_nodes else None,
         "task_history_retention_limit": task_history_limit,
     }
     changes = {name: value for name, value in given.items() if value is not None}
@@ -50,6 +59,14 @@ def update(
     click.echo("Swarm updated.")
     if key is not None:
         click.echo(f"\n{how_to_unlock(key)}")
+
+
+def _constraints(texts: Sequence[str]) -> tuple[str, ...]:
+    """Return the constraints without empty ones. Raises InvalidArgument."""
+    given = tuple(dict.fromkeys(text for text in texts if text.strip()))
+    for text in given:
+        parse_constraint(text)
+    return given
 
 
 async def _update(settings: Settings, changes: Mapping[str, object]) -> str | None:

@@ -6,9 +6,11 @@ refused by name: whoever removes something wants it gone, and a typing error wou
 
 import posixpath
 from collections.abc import Callable, Hashable, Mapping, Sequence
+from functools import partial
 from typing import Any
 
 from pyswarm.cli.flags.merge import version_of
+from pyswarm.cli.flags.networks import name_among
 from pyswarm.cli.flags.values import parse_publish
 from pyswarm.proto.codec import constraint
 from pyswarm.proto.codec.affinity import parse_affinity
@@ -56,6 +58,7 @@ def _removables(spec: ServiceSpec) -> Mapping[str, tuple[Sequence[str], Spelling
         ),
         "generic_resource_rm": (tuple(need.kind for need in template.resources.reservations.generic), _name),
         "publish_rm": (tuple(f"{port.target_port}/{port.protocol}" for port in spec.endpoint_spec.ports), _target),
+        "network_rm": (tuple(use.network_name for use in template.networks), partial(name_among, template.networks)),
         "dns_rm": (container.dns_servers, str),
         "dns_search_rm": (container.dns_search, str),
         "dns_option_rm": (container.dns_options, str),

@@ -35,6 +35,7 @@ from pyswarm.proto.model.spec import MODES
 
 _FILE_USE = "NAME or source=…,target=…,uid=…,gid=…,mode=…,propagation=rolling|in-place,signal=…"
 """How a secret or config is given to tasks (`parse_file_use`)."""
+_NETWORK_USE = "NAME or name=…,alias=…,driver-opt=KEY=VALUE"
 
 Decorator = Callable[[Callable[..., Any]], Callable[..., Any]]
 
@@ -118,7 +119,11 @@ _SHARED: tuple[Decorator, ...] = (
         text=f"Where the output of tasks goes: {', '.join(LOG_DRIVERS)} ({JSON_FILE})",
     ),
     _many("--log-opt", text="Options of the log driver", metavar="NAME=VALUE"),
-    _one("--endpoint-mode", kind=click.Choice(["vip", "dnsrr"]), text="Endpoint mode (vip)"),
+    _one(
+        "--endpoint-mode",
+        kind=click.Choice(["vip", "dnsrr"]),
+        text="What its name means: one virtual address, or those of all tasks (vip)",
+    ),
     click.option("-d", "--detach", is_flag=True, help="Exit at once instead of following until it has converged"),
     click.option("-q", "--quiet", is_flag=True, help="Show no progress"),
     click.option("--no-resolve-image", is_flag=True, help="Do not ask the registry what the image's tag stands for"),
@@ -138,6 +143,7 @@ _CREATE: tuple[Decorator, ...] = (
     _many("--mount", text="Attach a directory of the node or a tmpfs", metavar="type=…,source=…,target=…"),
     _many("--secret", text="Give tasks a secret", metavar=_FILE_USE),
     _many("--config", text="Give tasks a config", metavar=_FILE_USE),
+    _many("--network", text="Put tasks on a network", metavar=_NETWORK_USE),
     _many("-p", "--publish", text="Publish a port", metavar="[PUBLISHED:]TARGET[/PROTOCOL]"),
     _many("--constraint", text="Placement constraints", metavar="node.labels.NAME==VALUE"),
     _many("--affinity", text="Be near to (==) or away from (!=) a service", metavar="service!=NAME[@node.labels.NAME]"),
@@ -165,6 +171,8 @@ _UPDATE: tuple[Decorator, ...] = (
     _many("--config-add", text="Give tasks a config", metavar=_FILE_USE),
     _many("--config-rm", text="Take a config out", metavar="NAME"),
     _many("--mount-rm", text="Remove a mount by its target path", metavar="TARGET"),
+    _many("--network-add", text="Put tasks on a network, or change their aliases there", metavar=_NETWORK_USE),
+    _many("--network-rm", text="Take tasks off a network", metavar="NAME|ID"),
     _many("--publish-add", text="Add or change a published port", metavar="[PUBLISHED:]TARGET[/PROTOCOL]"),
     _many("--publish-rm", text="Remove a published port by its target port", metavar="TARGET[/PROTOCOL]"),
     _many("--constraint-add", text="Add a placement constraint", metavar="CONSTRAINT"),

@@ -11,6 +11,7 @@ from msgspec.structs import replace
 from pyswarm.cli.flags.health import with_health
 from pyswarm.cli.flags.log_driver import with_log_driver
 from pyswarm.cli.flags.merge import merged, merged_versions
+from pyswarm.cli.flags.networks import with_networks
 from pyswarm.cli.flags.removal import with_found_removals
 from pyswarm.cli.flags.surroundings import with_surroundings
 from pyswarm.cli.flags.values import (
@@ -286,6 +287,7 @@ def _with_values(spec: ServiceSpec, flags: Flags) -> ServiceSpec:
             container_spec=with_surroundings(with_health(container, flags), flags),
             resources=resources,
             log_driver=with_log_driver(template.log_driver, flags),
+            networks=with_networks(template.networks, flags),
             restart_policy=restart,
             placement=_given(
                 template.placement,

@@ -14,9 +14,6 @@ _REFUSED = {
     "--credential-spec": "It is for Windows containers only: leave it out.",
     "--isolation": "It is for Windows containers only: leave it out.",
     "--memory-swappiness": "cgroup v2 has no such setting: --memory-swap says how much a container may have.",
-    "--network": "Tasks are on the node's own network: publish ports.",
-    "--network-add": "Tasks are on the node's own network: publish ports.",
-    "--network-rm": "Tasks are on the node's own network: publish ports.",
 }
 
 

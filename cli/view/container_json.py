@@ -44,7 +44,7 @@ def container_json(
             "StopSignal": config.stop_signal,
             "StopTimeout": config.stop_grace_period_seconds,
         },
-        "NetworkSettings": {"IPAddress": _address(config), "SandboxKey": config.network_namespace},
+        "NetworkSettings": {"IPAddress": own_address(config), "SandboxKey": config.network_namespace},
     }
 
 
@@ -119,7 +119,7 @@ def _mount(mount: types_pb2.Mount, volume: StoredVolume | None) -> Json:
     return {**told, "Name": name, "Source": directory, "Driver": driver}
 
 
-def _address(config: pb.ContainerConfig) -> str:
+def own_address(config: pb.ContainerConfig) -> str:
     """Return the address that the container's own name leads to: a task is given it with its network."""
     named = (host.partition(":") for host in config.extra_hosts)
     return next((address for name, _, address in reversed([*named]) if name == config.hostname), "")

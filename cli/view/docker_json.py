@@ -7,8 +7,9 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from pyswarm.cli.view.facts import rfc3339
+from pyswarm.cli.view.networks import with_prefix
 from pyswarm.cli.view.services import move_order
-from pyswarm.proto.model.objects import JobStatus, Node, Service
+from pyswarm.proto.model.objects import JobStatus, Network, Node, Service, Task
 from pyswarm.proto.model.resources import PIDS_MAX, Resources
 from pyswarm.proto.model.spec import (
     DRAIN_TIMEOUT_SECONDS,
@@ -29,17 +30,22 @@ from pyswarm.proto.model.states import PlacementStrategy, UpdateState, VolumePol
 Json = dict[str, Any]
 
 
-def service_json(service: Service) -> Json:
-    """Return the service as `GET /services/ID` gives it."""
+def service_json(service: Service, networks: Mapping[str, Network]) -> Json:
+    """Return the service as `GET /services/ID` gives it; `networks` are those of its virtual addresses, by id."""
     found: Json = {
-        **_meta(service),
+        **meta_json(service),
         "Spec": spec_json(service.spec),
         "PreviousSpec": spec_json(service.previous_spec) if service.previous_spec is not None else None,
         "Endpoint": {"Spec": _endpoint(service.spec), "Ports": _ports(service.ports)},
     }
+    if service.virtual_addresses:
+        found["Endpoint"]["VirtualIPs"] = [
+            {"NetworkID": each.network_id, "Addr": with_prefix(each.address, networks.get(each.network_id))[0]}
+            for each in service.virtual_addresses
+        ]
     status = service.update_status
     if status.state is not UpdateState.UNSET:
-        found["UpdateStatus"] = _without_empty(
+        found["UpdateStatus"] = without_empty(
             {
                 "State": status.state.name.lower(),
                 "StartedAt": rfc3339(status.started_at),
@@ -52,15 +58,15 @@ def service_json(service: Service) -> Json:
         found["JobStatus"] = _run(job)
     if service.spec.schedule is not None:
         cron = service.cron
-        found["CronStatus"] = _without_empty(
+        found["CronStatus"] = without_empty(
             {"LastMoment": rfc3339(cron.last_at) if cron.last_at else None, "Message": cron.message}
         )
         found["EarlierRuns"] = [_run(run) for run in service.runs]
-    return _without_empty(found)
+    return without_empty(found)
 
 
 def _run(run: JobStatus) -> Json:
-    return _without_empty(
+    return without_empty(
         {
             "JobIteration": {"Index": run.iteration},
             "LastExecution": rfc3339(run.started_at) if run.started_at else None,
@@ -77,14 +83,14 @@ def spec_json(spec: ServiceSpec) -> Json:
     found = {
         "Name": spec.name,
         "Labels": dict(spec.labels),
-        "TaskTemplate": _template(spec.task_template),
+        "TaskTemplate": template_json(spec.task_template),
         "Mode": _mode(spec.mode),
         "UpdateConfig": _update(spec.update_config),
         "RollbackConfig": _update(spec.rollback_config),
         "EndpointSpec": _endpoint(spec),
     }
     if (schedule := spec.schedule) is not None:
-        found["Schedule"] = _without_empty(
+        found["Schedule"] = without_empty(
             {
                 "Cron": schedule.expression,
                 "TimeZone": schedule.time_zone,
@@ -96,7 +102,7 @@ def spec_json(spec: ServiceSpec) -> Json:
             }
         )
     if spec.move_config != MoveConfig():
-        found["MoveConfig"] = _without_empty(
+        found["MoveConfig"] = without_empty(
             {
                 "Parallelism": spec.move_config.parallelism,
                 "Order": move_order(spec.move_config),
@@ -129,7 +135,7 @@ def node_json(node: Node) -> Json:
     """Return the node as `GET /nodes/ID` gives it."""
     description = node.description
     found: Json = {
-        **_meta(node),
+        **meta_json(node),
         "Spec": {
             "Name": node.spec.name or None,
             "Labels": dict(node.spec.labels),
@@ -147,17 +153,35 @@ def node_json(node: Node) -> Json:
                 "OS": description.platform.os,
             },
             "Resources": _resources(description.resources),
-            "Engine": _without_empty(
+            "Engine": without_empty(
                 {"EngineVersion": description.engine_version, "Labels": dict(description.engine_labels)}
             ),
         },
-        "Status": _without_empty(
-            {"State": node.status.state.name.lower(), "Message": node.status.message, "Addr": node.status.addr}
+        "Status": without_empty(
+            {
+                "State": node.status.state.name.lower(),
+                "Message": node.status.message,
+                "Addr": node.status.addr,
+                "NetworkTroubles": [
+                    {"What": each.what, "Remedy": each.remedy} for each in node.status.network_troubles
+                ],
+            }
         ),
     }
+    if (path := description.data_path) is not None:
+        found["Description"]["DataPath"] = without_empty(
+            {
+                "Addr": path.address,
+                "MTU": path.mtu,
+                "Overlay": path.has_overlay,
+                "Mesh": path.has_mesh,
+                "Encryption": bool(path.public_key),
+                "Lacks": path.lacks,
+            }
+        )
     found["Spec"] = {key: value for key, value in found["Spec"].items() if value is not None}
     if node.manager_status is not None:
-        found["ManagerStatus"] = _without_empty(
+        found["ManagerStatus"] = without_empty(
             {
                 "Leader": node.manager_status.leader or None,
                 "Reachability": node.manager_status.reachability.name.lower(),
@@ -167,7 +191,7 @@ def node_json(node: Node) -> Json:
     return found
 
 
-def _meta(stored: Service | Node) -> Json:
+def meta_json(stored: Service | Node | Task | Network) -> Json:
     return {
         "ID": stored.id,
         "Version": {"Index": stored.version},
@@ -176,12 +200,12 @@ def _meta(stored: Service | Node) -> Json:
     }
 
 
-def _template(template: TaskSpec) -> Json:
+def template_json(template: TaskSpec) -> Json:
     restart, placement = template.restart_policy, template.placement
-    return _without_empty(
+    return without_empty(
         {
             "ContainerSpec": _container(template.container_spec),
-            "Resources": _without_empty(
+            "Resources": without_empty(
                 {
                     "Limits": _resources(template.resources.limits),
                     "Reservations": _resources(template.resources.reservations),
@@ -195,7 +219,7 @@ def _template(template: TaskSpec) -> Json:
                 "Window": _nanoseconds(restart.window_seconds),
                 "MaxDelay": _nanoseconds(restart.max_delay_seconds),
             },
-            "Placement": _without_empty(
+            "Placement": without_empty(
                 {
                     "Constraints": list(placement.constraints),
                     "Preferences": [{"Spread": {"SpreadDescriptor": key}} for key in placement.preferences],
@@ -205,8 +229,18 @@ def _template(template: TaskSpec) -> Json:
                     "Priority": placement.priority,
                 }
             ),
+            "Networks": [
+                without_empty(
+                    {
+                        "Target": use.network_id or use.network_name,
+                        "Aliases": list(use.aliases),
+                        "DriverOpts": dict(use.options),
+                    }
+                )
+                for use in template.networks
+            ],
             "ForceUpdate": template.force_update,
-            "LogDriver": _without_empty(
+            "LogDriver": without_empty(
                 {"Name": template.log_driver.name, "Options": dict(template.log_driver.options)}
             ),
             "Runtime": "container",
@@ -222,7 +256,7 @@ def _file(file: FileTarget) -> Json:
 
 
 def _container(container: ContainerSpec) -> Json:
-    return _without_empty(
+    return without_empty(
         {
             "Image": container.image,
             "Labels": dict(container.labels),
@@ -240,7 +274,7 @@ def _container(container: ContainerSpec) -> Json:
             "Init": container.init,
             "ReadOnly": container.read_only,
             "Mounts": [
-                _without_empty(
+                without_empty(
                     {
                         "Type": mount.type.name.lower(),
                         "Source": mount.source,
@@ -248,7 +282,7 @@ def _container(container: ContainerSpec) -> Json:
                         "ReadOnly": mount.read_only,
                         "BindOptions": {"Propagation": "rslave"} if mount.rslave else {},
                         "VolumeOptions": _volume_options(mount),
-                        "TmpfsOptions": _without_empty({"SizeBytes": mount.tmpfs_size_bytes}),
+                        "TmpfsOptions": without_empty({"SizeBytes": mount.tmpfs_size_bytes}),
                     }
                 )
                 for mount in container.mounts
@@ -263,7 +297,7 @@ def _container(container: ContainerSpec) -> Json:
             "StopGracePeriod": _nanoseconds(container.stop_grace_period_seconds),
             "CapabilityAdd": list(container.capability_add),
             "CapabilityDrop": list(container.capability_drop),
-            "DNSConfig": _without_empty(
+            "DNSConfig": without_empty(
                 {
                     "Nameservers": list(container.dns_servers),
                     "Search": list(container.dns_search),
@@ -283,12 +317,12 @@ def _container(container: ContainerSpec) -> Json:
 
 def _volume_options(mount: Mount) -> Json:
     volume = mount.volume or VolumeSpec()
-    driver = _without_empty({"Name": volume.driver, "Options": dict(volume.options)})
-    return _without_empty({"NoCopy": mount.no_copy, "Labels": dict(volume.labels), "DriverConfig": driver})
+    driver = without_empty({"Name": volume.driver, "Options": dict(volume.options)})
+    return without_empty({"NoCopy": mount.no_copy, "Labels": dict(volume.labels), "DriverConfig": driver})
 
 
 def _health(config: HealthConfig) -> Json:
-    return _without_empty(
+    return without_empty(
         {
             "Test": list(config.test),
             "Interval": _nanoseconds(config.interval_seconds),
@@ -314,12 +348,12 @@ def _update(config: UpdateConfig) -> Json:
 
 
 def _endpoint(spec: ServiceSpec) -> Json:
-    return _without_empty({"Mode": spec.endpoint_spec.mode, "Ports": _ports(spec.endpoint_spec.ports)})
+    return without_empty({"Mode": spec.endpoint_spec.mode, "Ports": _ports(spec.endpoint_spec.ports)})
 
 
 def _ports(ports: Sequence[PortConfig]) -> list[Json]:
     return [
-        _without_empty(
+        without_empty(
             {
                 "Name": port.name,
                 "Protocol": port.protocol,
@@ -333,7 +367,7 @@ def _ports(ports: Sequence[PortConfig]) -> list[Json]:
 
 
 def _resources(resources: Resources) -> Json:
-    return _without_empty(
+    return without_empty(
         {
             "NanoCPUs": resources.nano_cpus,
             "MemoryBytes": resources.memory_bytes,
@@ -352,5 +386,5 @@ def _nanoseconds(seconds: float) -> int:
     return round(seconds * 1e9)
 
 
-def _without_empty(members: Mapping[str, Any]) -> Json:
+def without_empty(members: Mapping[str, Any]) -> Json:
     return {key: value for key, value in members.items() if value not in (None, "", 0, False, [], {})}

@@ -5,6 +5,8 @@ from typing import Any
 
 from pyswarm.cli.view.facts import Fact, render_facts
 from pyswarm.proto.codec.node_settings.read import as_toml
+from pyswarm.proto.model.networks import DEFAULT_ADDRESS_POOLS, DEFAULT_DATA_PATH_PORT, DEFAULT_SUBNET_SIZE
+from pyswarm.proto.model.spec import ClusterSpec
 
 
 def node_info(status: Mapping[str, Any]) -> dict[str, Any]:
@@ -69,11 +71,23 @@ def manager_info(
     }
 
 
+def network_info(spec: ClusterSpec) -> dict[str, Any]:
+    """Return the cluster's settings for networks, with what holds where it has none."""
+    return {
+        "DefaultAddrPool": list(spec.default_address_pools or DEFAULT_ADDRESS_POOLS),
+        "SubnetSize": spec.subnet_size or DEFAULT_SUBNET_SIZE,
+        "DataPathPort": spec.data_path_port or DEFAULT_DATA_PATH_PORT,
+        "MeshNodes": list(spec.mesh_nodes),
+    }
+
+
 def with_dockers_names(found: Mapping[str, Any]) -> dict[str, Any]:
     """Return it with what scripts read of `docker info`: `{{.Swarm.LocalNodeState}}`, `{{.Swarm.NodeID}}`."""
     names = ("NodeID", "NodeAddr", "LocalNodeState", "ControlAvailable", "Error", "RemoteManagers", "Nodes", "Managers")
     known = {name: found[name] for name in names if name in found}
-    return {**found, "Swarm": {"LocalNodeState": "active", **known, "Cluster": {"ID": found.get("ClusterID", "")}}}
+    networks = {name: found[name] for name in ("DefaultAddrPool", "SubnetSize", "DataPathPort") if name in found}
+    cluster = {"ID": found.get("ClusterID", ""), **networks}
+    return {**found, "Swarm": {"LocalNodeState": "active", **known, "Cluster": cluster}}
 
 
 def info_text(found: Mapping[str, Any]) -> str:
@@ -85,6 +99,10 @@ def info_text(found: Mapping[str, Any]) -> str:
         "ClusterID": str(found.get("ClusterID", "")),
         "Managers": str(found.get("Managers", "")),
         "Nodes": str(found.get("Nodes", "")),
+        "Default Address Pool": "  ".join(found.get("DefaultAddrPool", ())),
+        "SubnetSize": str(found.get("SubnetSize", "")),
+        "Data Path Port": str(found.get("DataPathPort", "")),
+        "Mesh Nodes": ", ".join(found.get("MeshNodes", ())),
         "Leader": _leader(found),
         "Term": str(found.get("Term", "")),
         "Applied Version": str(found.get("AppliedVersion", "")),

@@ -1,11 +1,14 @@
 """`node ls` and `node inspect --pretty`."""
 
+from collections.abc import Sequence
+
 from pyswarm.cli.view.facts import render_facts, rfc3339
 from pyswarm.cli.view.table import Column, Row, column
 from pyswarm.proto.codec.generic_resources import as_text
 from pyswarm.proto.codec.units import format_bytes, format_nano_cpus
+from pyswarm.proto.model.networks import DataPath
 from pyswarm.proto.model.objects import Node
-from pyswarm.proto.model.states import Reachability
+from pyswarm.proto.model.states import NodeState, Reachability
 
 NODE_COLUMNS = (
     Column("ID", lambda row: f"{row['ID']} {'*' if row['Self'] else ' '}", "ID"),
@@ -15,6 +18,7 @@ NODE_COLUMNS = (
     column("MANAGER STATUS", "ManagerStatus"),
     column("ENGINE VERSION", "EngineVersion"),
 )
+_TROUBLES_SHOWN = 10
 
 
 def node_row(node: Node, *, self_id: str) -> Row:
@@ -84,7 +88,34 @@ def node_pretty(node: Node) -> str:
                     "Generic": ", ".join(map(as_text, resources.generic)),
                 },
             ),
+            ("Data Path", _data_path(description.data_path)),
+            ("Network Troubles", network_troubles(node)),
             ("Engine Version", description.engine_version),
             ("Engine Labels", dict(sorted(description.engine_labels.items()))),
         ]
     )
+
+
+def trouble_warnings(nodes: Sequence[Node]) -> list[str]:
+    """Return the troubles of nodes that are ready: those of others may be long past. A few, where all have some."""
+    ready = [node for node in nodes if node.status.state is NodeState.READY]
+    told = [f"{node.description.hostname}: {text}" for node in ready for text in network_troubles(node)]
+    more = len(told) - _TROUBLES_SHOWN
+    return told if more <= 0 else [*told[:_TROUBLES_SHOWN], f"and {more} more: `pyswarm node inspect` has each node's"]
+
+
+def network_troubles(node: Node) -> list[str]:
+    """Return what the node says keeps packets from their way, each with what helps."""
+    return [f"{each.what.rstrip('.')}. {each.remedy}".rstrip() for each in node.status.network_troubles]
+
+
+def _data_path(path: DataPath | None) -> dict[str, str]:
+    if path is None:
+        return {}
+    return {
+        "Address": path.address,
+        "MTU": str(path.mtu or ""),
+        "Overlay Networks": "Yes" if path.has_overlay else f"No: {path.lacks}".removesuffix(": "),
+        "Routing Mesh": "Yes" if path.has_mesh else "No",
+        "Encryption": "Yes" if path.public_key else "No",
+    }

@@ -13,6 +13,7 @@ from pyswarm.proto.codec.cron import next_moment
 from pyswarm.proto.codec.generic_resources import as_text
 from pyswarm.proto.codec.image_reference import without_digest
 from pyswarm.proto.codec.units import format_bytes, format_duration, format_nano_cpus
+from pyswarm.proto.model.networks import NetworkReference
 from pyswarm.proto.model.objects import JobStatus, Service
 from pyswarm.proto.model.resources import PIDS_MAX, Resources
 from pyswarm.proto.model.spec import MoveConfig, PortConfig, ServiceSpec, UpdateConfig
@@ -70,6 +71,7 @@ def service_pretty(service: Service, *, now: float) -> str:
     """Return one service for people."""
     spec, template = service.spec, service.spec.task_template
     container, placement = template.container_spec, template.placement
+    addresses = {each.network_id: each.address for each in service.virtual_addresses}
     facts: list[Fact] = [
         ("ID", service.id),
         ("Name", spec.name),
@@ -140,6 +142,8 @@ def service_pretty(service: Service, *, now: float) -> str:
                 "LogOpts": " ".join(f"{key}={value}" for key, value in sorted(template.log_driver.options.items())),
             },
         ),
+        ("Networks", [_network(use, addresses.get(use.network_id, "")) for use in template.networks]),
+        ("Endpoint Mode", spec.endpoint_spec.mode),
         (
             "Ports",
             [
@@ -149,6 +153,11 @@ def service_pretty(service: Service, *, now: float) -> str:
         ),
     ]
     return render_facts(facts)
+
+
+def _network(use: NetworkReference, address: str) -> str:
+    aliases = f"also as {', '.join(use.aliases)}" if use.aliases else ""
+    return "  ".join(filter(None, (use.network_name, address, aliases)))
 
 
 def _job_status(service: Service, now: float) -> dict[str, str]:

@@ -4,7 +4,13 @@ from collections.abc import Iterator
 
 from pyswarm.proto.v1 import control_pb2 as pb
 
-_WORDS = {"created": "create", "updated": "update", "removed": "remove", "unchanged": "leave as it is"}
+_WORDS = {
+    "created": "create",
+    "updated": "update",
+    "removed": "remove",
+    "unchanged": "leave as it is",
+    "kept": "keep, since others use it",
+}
 _TASKS_SHOWN = 20
 
 
@@ -18,7 +24,7 @@ def plan_text(plan: pb.StackPlan) -> str:
     if plan.services:
         nowhere = f", {unplaced} of them without a node" if unplaced else ""
         lines.append(f"\n{len(starts)} tasks would start{nowhere}; {stopped} would stop. Nothing has been done.")
-    elif all(change.action == "unchanged" for change in plan.others):
+    elif all(change.action in ("unchanged", "kept") for change in plan.others):
         lines.append("\nNothing would change.")
     return "\n".join(lines)
 

@@ -51,8 +51,8 @@ WHAT_IS_ADDED = {
     "dns-option": "ndots:1", "dns-search": "lab", "env": "A=b", "generic-resource": "gpu=1", "group": "7",
     "host": "db:10.0.0.2", "label": "a=b", "mount": "type=tmpfs,target=/t", "placement-pref": "spread=node.labels.z",
     "publish": "8080:80", "secret": "key", "sysctl": "net.core.somaxconn=9", "ulimit": "nofile=9",
+    "network": "back",
 }  # fmt: skip
-"""All of `ADDED_AND_REMOVED` but networks."""
 ITS_NAME = {
     "container-label": "a", "env": "A", "generic-resource": "gpu", "label": "a", "mount": "/t", "publish": "80",
     "sysctl": "net.core.somaxconn", "ulimit": "nofile",
@@ -60,7 +60,7 @@ ITS_NAME = {
 """What it is removed by, where that is not all of it."""
 
 
-@pytest.mark.parametrize("flag", [flag for flag in ADDED_AND_REMOVED if flag != "network"])
+@pytest.mark.parametrize("flag", ADDED_AND_REMOVED)
 def test_what_is_added_can_be_taken_out_again(pyswarm: Any, control: Any, flag: str) -> None:
     pyswarm.ok("service", "create", "-d", "--name", "web", "web:1")
 

@@ -19,6 +19,7 @@ ON_THIS_MACHINE = (
     "container stop c1", "container cp c1:/a -", "container stats --no-stream", "container events", "attach c1",
     "image ls", "image pull web", "image rm web", "image prune -f", "image tag a b", "inspect --type image web",
     "volume ls", "volume create v", "volume rm v", "volume prune -f", "system df", "system prune -f",
+    "network connect back c1", "network disconnect back c1",
 )  # fmt: skip
 
 

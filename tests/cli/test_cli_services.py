@@ -184,6 +184,7 @@ def test_inspect_for_people(pyswarm: Any, web: Any) -> None:
         " Update order:      stop-first\n"
         "ContainerSpec:\n"
         " Image:             r:5000/web:2\n"
+        "Endpoint Mode:      vip\n"
         "Ports:\n"
         " 8080:80/tcp host\n"
     )
@@ -351,7 +352,7 @@ def test_a_job_runs_all_its_tasks_at_once_unless_told_otherwise(pyswarm: Any, co
         (["create", "--restart-delay", "5", "web"], 125, '"5" is not a length of time'),
         (["create", "--replicas", "-1", "web"], 125, "is not a whole number of at least 0"),
         (["create", "--update-order", "both", "web"], 125, '"both" is none of: stop-first, start-first'),
-        (["create", "--network", "x", "web"], 125, "--network"),
+        (["create", "--network", "alias=x", "web"], 1, 'network "alias=x" has no name'),
         (["create", "--env-file", "/nowhere/env", "web"], 1, "/nowhere/env: No such file or directory"),
         (["create"], 1, "Missing argument 'IMAGE'"),
         (["update", "--rollback", "--image", "x", "web"], 1, "--rollback cannot be combined with --image"),

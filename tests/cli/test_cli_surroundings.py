@@ -98,7 +98,7 @@ def test_what_makes_no_sense_is_refused(pyswarm: Any, control: Any, flags: tuple
     assert said in pyswarm.fails(*CREATE, *flags, "web:1")
 
 
-@pytest.mark.parametrize("flag", ["--network", "--memory-swappiness", "--isolation"])
+@pytest.mark.parametrize("flag", ["--memory-swappiness", "--isolation"])
 def test_an_option_that_we_do_not_carry_out_is_refused_by_name(pyswarm: Any, control: Any, flag: str):
     said = pyswarm.run(*CREATE, flag, "1", "web:1")
     assert said.status == 125, "as for an option that nobody knows"

@@ -19,10 +19,13 @@ from msgspec.structs import replace
 
 from pyswarm.proto.codec.messages import from_message, to_message
 from pyswarm.proto.errors import AlreadyExists, FailedPrecondition, NotFound, OutOfSequence
+from pyswarm.proto.model.network_views import NetworkNews
 from pyswarm.proto.model.objects import (
+    Attachment,
     Cluster,
     Config,
     JoinTokens,
+    Network,
     Node,
     Revision,
     RootCA,
@@ -35,7 +38,7 @@ from pyswarm.proto.model.spec import ClusterSpec, ConfigSpec, NodeSpec, SecretSp
 from pyswarm.proto.model.states import Role, UpdateState
 from pyswarm.proto.rpc.server import serve_unix
 from pyswarm.proto.v1 import control_pb2 as pb
-from pyswarm.proto.v1 import control_pb2_grpc, logs_pb2, logs_pb2_grpc, types_pb2
+from pyswarm.proto.v1 import control_pb2_grpc, logs_pb2, logs_pb2_grpc, networks_pb2, networks_pb2_grpc, types_pb2
 
 Step = Callable[["FakeControl"], None]
 
@@ -50,6 +53,10 @@ class FakeControl(control_pb2_grpc.ControlServicer):
         self.services: dict[str, Service] = {}
         self.secrets: dict[str, Secret] = {}
         self.configs: dict[str, Config] = {}
+        self.networks: dict[str, Network] = {}
+        self.views: dict[str, NetworkNews] = {}
+        """What is on networks, by their ids."""
+        self.awaits_upgrade = False
         self.completed: dict[str, int] = {}
         """How many tasks of a job, by its id, have completed."""
         self.tasks: dict[str, Task] = {}
@@ -297,6 +304,32 @@ class FakeControl(control_pb2_grpc.ControlServicer):
         raise NotFound(f"no such service: {name}", remedy="`pyswarm service ls` lists what there is.")
 
 
+class FakeNetworks(networks_pb2_grpc.NetworksServicer):
+    """Tells what the control has; what managers decide about networks is tried on a whole one (live_manager.py)."""
+
+    def __init__(self, control: FakeControl) -> None:
+        self._control = control
+
+    async def ListNetworks(self, request: Any, context: Any) -> networks_pb2.ListNetworksResponse:
+        control = self._control
+        found = [n for n in control.networks.values() if not request.ids or {n.id, n.spec.name} & set(request.ids)]
+        views = [control.views.get(n.id, NetworkNews(n.id)) for n in found if request.with_views]
+        return networks_pb2.ListNetworksResponse(
+            networks=[to_message(network, types_pb2.Network) for network in found],
+            used_ids=control.views,
+            views=[to_message(view, networks_pb2.NetworkNews) for view in views],
+            awaits_upgrade=control.awaits_upgrade,
+        )
+
+    async def ConnectContainer(self, request: Any, context: Any) -> types_pb2.Attachment:
+        self._control.requests.append(request)
+        return to_message(Attachment("a1", address=request.address or "10.0.16.9"), types_pb2.Attachment)
+
+    async def DisconnectContainer(self, request: Any, context: Any) -> networks_pb2.DisconnectContainerResponse:
+        self._control.requests.append(request)
+        return networks_pb2.DisconnectContainerResponse()
+
+
 class FakeLogs(logs_pb2_grpc.LogsServicer):
     def __init__(self, control: FakeControl) -> None:
         self._control = control
@@ -340,6 +373,7 @@ def serving_control(path: Path, control: FakeControl) -> Iterator[None]:
     with serving(
         path,
         lambda server: control_pb2_grpc.add_ControlServicer_to_server(control, server),
+        lambda server: networks_pb2_grpc.add_NetworksServicer_to_server(FakeNetworks(control), server),
         lambda server: logs_pb2_grpc.add_LogsServicer_to_server(FakeLogs(control), server),
     ):
         yield

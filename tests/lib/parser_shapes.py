@@ -15,7 +15,7 @@ from lib.source import product_files, tree_of
 
 from pyswarm.cli.client.terminal import parse_keys
 from pyswarm.cli.commands.shared import parse_filters
-from pyswarm.cli.flags import since, values, words
+from pyswarm.cli.flags import networks, since, values, words
 from pyswarm.proto import backup_file, join_token, unlock_key
 from pyswarm.proto.codec import (
     affinity,
@@ -35,11 +35,13 @@ from pyswarm.proto.codec import (
     problems,
     signals,
     stack_file,
+    subnet_text,
     template,
     template_actions,
     template_expression,
     units,
     validate,
+    validate_network,
     validate_payload,
     validate_surroundings,
     volume_name,
@@ -47,6 +49,7 @@ from pyswarm.proto.codec import (
 from pyswarm.proto.codec.node_settings import read as node_settings
 from pyswarm.proto.codec.stack_file import comments, document
 from pyswarm.proto.errors import SwarmError
+from pyswarm.proto.model.networks import MTU_OPTION, NetworkSpec, Subnet
 from pyswarm.proto.model.spec import (
     ClusterSpec,
     ConfigSpec,
@@ -103,6 +106,13 @@ def _service(text: str) -> object:
     )
 
 
+def _network(text: str) -> object:
+    subnets = (Subnet(text), Subnet("10.0.0.0/8", text), Subnet("10.0.0.0/8", aux_addresses={text: text}))
+    return validate_network.validate_network(
+        NetworkSpec(text, driver=text, options={MTU_OPTION: text}, subnets=subnets)
+    )
+
+
 def _words(text: str) -> object:
     with suppress(ValueError):
         return command_words.split_words(text)
@@ -120,6 +130,10 @@ def _stack(text: str) -> object:
 PARSERS: Final[Mapping[str, Parser]] = {
     "cli/client/terminal.py:parse_keys": parse_keys,
     "cli/commands/shared.py:parse_filters": lambda text: parse_filters(text.split("\n"), ("name",)),
+    "cli/flags/networks.py:parse_network": networks.parse_network,
+    "cli/flags/networks.py:parse_subnets": lambda text: networks.parse_subnets(
+        ["10.0.0.0/8"], ranges=(), gateways=[text], auxiliary={}
+    ),
     "cli/flags/since.py:parse_since": lambda text: since.parse_since(text, now=0.0),
     "cli/flags/since.py:earliest": lambda text: since.earliest([text], now=0.0),
     "cli/flags/values.py:parse_labels": lambda text: values.parse_labels(text.split("\n")),
@@ -174,6 +188,9 @@ PARSERS: Final[Mapping[str, Parser]] = {
     "proto/codec/stack_file/parse.py:parse_stack": _stack,
     "proto/codec/stack_file/parse.py:merged_text": lambda text: stack_file.merged_text([("a", text)], environment={}),
     "proto/codec/stack_file/parse.py:check_stack_name": stack_file.parse.check_stack_name,
+    "proto/codec/subnet_text.py:parse_subnet": subnet_text.parse_subnet,
+    "proto/codec/subnet_text.py:parse_usable_subnet": subnet_text.parse_usable_subnet,
+    "proto/codec/subnet_text.py:parse_address": subnet_text.parse_address,
     "proto/codec/template.py:render": lambda text: template.render(text, {"A": "x"}),
     "proto/codec/template.py:compiled": template.compiled,
     "proto/codec/template.py:unescape": template.unescape,
@@ -189,6 +206,7 @@ PARSERS: Final[Mapping[str, Parser]] = {
     "proto/codec/validate.py:validate_cluster_spec": lambda text: validate.validate_cluster_spec(
         ClusterSpec(node_cert_expiry_seconds=float(len(text)))
     ),
+    "proto/codec/validate_network.py:validate_network": _network,
     "proto/codec/validate_payload.py:validate_payload": lambda text: validate_payload.validate_payload(
         ConfigSpec(name=text, data=text.encode(), template_driver="golang")
     ),
@@ -237,6 +255,8 @@ DOCUMENTS: Final[Mapping[str, Callable[[int], str]]] = {
         f"{_SERVICE}    deploy:\n      placement:\n        constraints:\n", "        - node.id==a{0}\n"
     ),
     "many configs": _each("configs:\n", "  a{0}: {{content: b}}\n"),
+    "many networks": _each(f"{_SERVICE}networks:\n", "  a{0}: {{internal: true}}\n"),
+    "many links": _each(f"{_SERVICE}    links:\n", "    - a:b{0}\n"),
     "many unknown keys": _each(_SERVICE, "    imagine{0}: b\n"),
     "many aliases": _each(f"x-a: &a {{b: c}}\n{_SERVICE}", "x-{0}: *a\n"),
     "many merges": _each("x-a: &a {image: b}\nservices:\n", "  a{0}:\n    <<: *a\n"),

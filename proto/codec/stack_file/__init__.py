@@ -6,8 +6,10 @@
     reader.py         typed access to the tree, every complaint with file:line:column
     vocabulary.py     which keys exist, and what becomes of those we do not carry out
     service.py, deploy.py, endpoints.py, mounts.py, payloads.py, volumes.py   one section each → model
+    networks.py       the networks; memberships.py: which services are on which, and by what names
     parse.py          all of it together: `parse_stack`
-    text.py           the tree → YAML text again, for Docker too: `merged_text`; settled.py: with one entry a port
+    text.py           the tree → YAML text again, for Docker too: `merged_text`; settled.py: with one entry a port;
+                      networks_for_docker.py: with networks that Docker's schema takes
 
 Reading files and the environment is the command line's business. What the store accepts is checked by
 `proto/codec/validate.py`, also for services that do not come from a file.

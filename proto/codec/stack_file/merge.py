@@ -1,7 +1,7 @@
 """Several files → one tree, key by key; the later file wins.
 
-Mappings merge, lists are joined without repeating a value, a command is replaced as a whole. Ports and mounts are
-joined, and settled by `latest` once it is known when two of them are the same.
+Mappings merge, lists are joined without repeating a value, a command or a network's subnets are replaced as a whole.
+Ports and mounts are joined, and settled by `latest` once it is known when two of them are the same.
 """
 
 from collections import abc
@@ -12,11 +12,11 @@ from pyswarm.proto.codec.stack_file.document import Node, Scalar, Sequence, Tabl
 
 T = TypeVar("T")
 
-_REPLACED = frozenset({"command", "entrypoint", "test", "pre_stop", "canary"})
+_REPLACED = frozenset({"command", "entrypoint", "test", "pre_stop", "canary", "config"})
 _PAIRS = frozenset({"environment", "labels", "sysctls"})
 _LISTS = frozenset({"env_file", "dns", "dns_search"})
 """Lists of which one entry may stand alone."""
-_NAMING = frozenset({"services", "secrets", "configs", "volumes", "environment", "labels", "sysctls", "depends_on"})
+_NAMING = _PAIRS | {"services", "secrets", "configs", "volumes", "depends_on", "networks", "driver_opts"}
 """Mappings whose keys the author chose: a service may be called `test`, and is merged as any other."""
 
 
@@ -42,7 +42,7 @@ def _merged(key: str, base: Node, later: Node) -> Node:
         base, later = _as_table(base), _as_table(later)
     if key in _LISTS:
         base, later = _as_list(base), _as_list(later)
-    if key == "depends_on" and Table in (type(base), type(later)):
+    if key in ("depends_on", "networks") and Table in (type(base), type(later)):
         base, later = _as_table(base), _as_table(later)
     if isinstance(base, Table) and isinstance(later, Table):
         if _replaces(key, base, later):

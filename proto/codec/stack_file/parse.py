@@ -11,10 +11,12 @@ from pyswarm.proto.codec.affinity import with_stack_name
 from pyswarm.proto.codec.object_name import NAME_CHARACTERS_MAX, NAME_REMEDY, is_object_name
 from pyswarm.proto.codec.problems import raise_if_any
 from pyswarm.proto.codec.stack_file.dependencies import ordered
-from pyswarm.proto.codec.stack_file.document import Node, Scalar, Table, failure, parse_document, raise_together
+from pyswarm.proto.codec.stack_file.document import Node, Place, Scalar, Table, failure, parse_document, raise_together
 from pyswarm.proto.codec.stack_file.interpolation import Interpolation
+from pyswarm.proto.codec.stack_file.memberships import memberships_of
 from pyswarm.proto.codec.stack_file.merge import merge_tables
 from pyswarm.proto.codec.stack_file.mounts import Sources
+from pyswarm.proto.codec.stack_file.networks_for_docker import with_networks_for_docker
 from pyswarm.proto.codec.stack_file.payloads import StackData, known_of
 from pyswarm.proto.codec.stack_file.reader import Section
 from pyswarm.proto.codec.stack_file.service import Around, service_of
@@ -25,16 +27,24 @@ from pyswarm.proto.codec.stack_file.vocabulary import SERVICE, TOP
 from pyswarm.proto.codec.stack_file.volumes import volumes_of
 from pyswarm.proto.codec.validate import service_problems
 from pyswarm.proto.errors import InvalidArgument, InvalidStackFile
+from pyswarm.proto.model.networks import NetworkSpec
 from pyswarm.proto.model.spec import ServiceSpec
 
 
 class StackFile(Struct, frozen=True):
-    """The services in the files' order, the secrets and configs to create, and what the author should know."""
+    """The services in the files' order, the secrets, configs and networks to create, and what the author should know.
+
+    `external_networks` have to be there; they come with the place that names them. `implies_networks`: the files say
+    nothing under `networks`.
+    """
 
     services: tuple[ServiceSpec, ...]
     warnings: tuple[str, ...]
     secrets: tuple[StackData, ...] = ()
     configs: tuple[StackData, ...] = ()
+    networks: tuple[NetworkSpec, ...] = ()
+    external_networks: Mapping[str, Place] = {}
+    implies_networks: bool = True
 
 
 def _nowhere(file: str) -> str:
@@ -83,13 +93,18 @@ def _stack_of(top: Section, stack: str, environment: Mapping[str, str], read_tex
     configs = known_of(top, "configs", stack=stack, environment=environment, warnings=warnings)
     volumes = volumes_of(top, stack=stack, warnings=warnings)
     sources = Sources(volumes, folder, environment.get("HOME", "") if folder else "")
-    around = Around(stack, services.table.entries.keys(), environment, secrets, configs, sources, read_text)
+    on = memberships_of(top, stack=stack, warnings=warnings)
+    names = services.table.entries.keys()
+    around = Around(stack, names, environment, secrets, configs, sources, read_text, on.of_service)
     specs = []
     for name in services.table.entries:
         spec, said = _service(services, name, around)
         specs.append(spec)
         warnings += said
-    return StackFile(tuple(ordered(services, specs, warnings)), tuple(warnings), secrets.brought, configs.brought)
+    in_order = tuple(ordered(services, specs, warnings))
+    return StackFile(
+        in_order, tuple(warnings), secrets.brought, configs.brought, on.networks, on.external, on.is_implied
+    )
 
 
 def _with_unset(error: InvalidStackFile, interpolation: Interpolation) -> InvalidStackFile:
@@ -110,7 +125,7 @@ def merged_text(
     `parse_stack`. Raises InvalidStackFile.
     """
     interpolation = None if environment is None else Interpolation(environment)
-    tree = settled(reduce(merge_tables, _documents(files, interpolation)))
+    tree = with_networks_for_docker(settled(reduce(merge_tables, _documents(files, interpolation))))
     services = tree.entries.get("services")
     if environment is not None and isinstance(services, Table):
         entries = {**tree.entries, "services": with_files_read(services, environment, read_text)}

@@ -22,6 +22,7 @@ from pyswarm.proto.codec.stack_file.surroundings import (
 )
 from pyswarm.proto.codec.stack_file.variables import ReadText, variables_of
 from pyswarm.proto.codec.stack_file.vocabulary import SERVICE
+from pyswarm.proto.model.networks import NetworkReference
 from pyswarm.proto.model.objects import STACK_LABEL
 from pyswarm.proto.model.spec import ContainerSpec, EndpointSpec, ServiceSpec, TaskSpec
 
@@ -31,7 +32,7 @@ class Around(Struct, frozen=True):
 
     `services` are the names of all entries; `environment` gives values to variables that the file passes through
     without one; `secrets` and `configs` are those that the file lists; `sources` is what it can mount; `read_text`
-    reads the files of variables that it names.
+    reads the files of variables that it names; `networks` are those that each entry is on.
     """
 
     stack: str
@@ -41,6 +42,7 @@ class Around(Struct, frozen=True):
     configs: Known
     sources: Sources
     read_text: ReadText
+    networks: Mapping[str, tuple[NetworkReference, ...]]
 
 
 def service_of(service: Section, name: str, around: Around) -> tuple[ServiceSpec, list[str]]:
@@ -95,6 +97,7 @@ def service_of(service: Section, name: str, around: Around) -> tuple[ServiceSpec
             restart_policy=deployment.restart_policy,
             placement=deployment.placement,
             log_driver=log_driver_of(service, warnings),
+            networks=around.networks[name],
         ),
         mode=deployment.mode,
         update_config=deployment.update_config,

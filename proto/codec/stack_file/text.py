@@ -19,6 +19,7 @@ _MAP, _LIST, _TEXT = (f"tag:yaml.org,2002:{name}" for name in ("map", "seq", "st
 _SERVICE = "services.*"
 _NUMBERS_AND_FLAGS = frozenset(
     {f"{what}.*.external" for what in ("networks", "volumes", "secrets", "configs")}
+    | {f"networks.*.{key}" for key in ("attachable", "internal")}
     | {f"{_SERVICE}.{key}" for key in ("init", "oom_score_adj", "privileged", "read_only", "stdin_open", "tty")}
     | {f"{_SERVICE}.{key}.*.mode" for key in ("configs", "secrets")}
     | {f"{_SERVICE}.healthcheck.{key}" for key in ("disable", "retries")}
@@ -39,6 +40,7 @@ _NUMBERS_AND_FLAGS = frozenset(
         for key in ("limits.pids", "reservations.generic_resources.*.discrete_resource_spec.value")
     }
 )
+_WITH_NAMES = ("services", "networks", "volumes", "secrets", "configs", f"{_SERVICE}.ulimits", f"{_SERVICE}.networks")
 _OF_ANY_TYPE = ("environment", "labels", "sysctls", "extra_hosts", "options", "driver_opts", "ports", "expose", "args")
 """Sections and lists whose entries may be texts or numbers."""
 _NOT_FOR_DOCKER = frozenset(
@@ -73,7 +75,7 @@ def _node(tree: Node, dollar: str, path: str) -> yaml.Node:
 
 def _entries(table: Table, path: str) -> Iterator[tuple[str, Node, str]]:
     """Yield (key, value, path to it), without what is as good as not there and is no text, as Docker wants one."""
-    has_names = path in ("services", "networks", "volumes", "secrets", "configs", f"{_SERVICE}.ulimits")
+    has_names = path in _WITH_NAMES
     is_checked = path.startswith("services.") and path.rpartition(".")[2] not in _OF_ANY_TYPE
     for key, value in table.entries.items():
         below = "x" if not path and key.startswith("x-") else f"{path}.{'*' if has_names else key}".lstrip(".")

@@ -25,10 +25,9 @@ _MODELS = "Run the model as a service of its own."
 _LATER = "It is not available yet: remove it."
 
 TOP = Vocabulary(
-    frozenset({"version", "services", "secrets", "configs", "volumes"}),
+    frozenset({"version", "services", "secrets", "configs", "volumes", "networks"}),
     ignored={"name": "the stack's name is the one on the command line"},
     refused={
-        "networks": "Overlay networks are not available yet: remove them. Published ports work without.",
         "include": "Give every file on the command line: -c A -c B.",
         "models": _MODELS,
     },
@@ -55,7 +54,7 @@ SERVICE = Vocabulary(
             "security_opt",
         }
         | {"init", "secrets", "configs", "tmpfs", "healthcheck", "readiness", "pre_stop", "drain_delay"}
-        | {"restart", "group_add", "depends_on"}
+        | {"restart", "group_add", "depends_on", "networks", "network_mode", "links"}
     ),
     ignored={
         "attach": _COMPOSE_ONLY,
@@ -66,12 +65,10 @@ SERVICE = Vocabulary(
         "develop": _COMPOSE_ONLY,
         "devices": _CLUSTER,
         "domainname": _CLUSTER,
-        "expose": "only published ports matter",
-        "external_links": _CLUSTER,
+        "expose": "every port is open to the services on the same network",
+        "external_links": "services of two stacks find each other on an external network that both are on",
         "ipc": _CLUSTER,
-        "links": _CLUSTER,
         "mac_address": _CLUSTER,
-        "network_mode": _CLUSTER,
         "pid": _CLUSTER,
         "privileged": _CLUSTER,
         "shm_size": _CLUSTER,
@@ -102,7 +99,6 @@ SERVICE = Vocabulary(
         "mem_swappiness": "Use deploy.resources.limits.memory.",
         "memswap_limit": "Use deploy.resources.limits.memory.",
         "models": _MODELS,
-        "networks": "Overlay networks are not available yet: remove them. Published ports work without.",
         "no_new_privileges": "Use security_opt: [no-new-privileges:true].",
         "oom_kill_disable": "Give it enough memory: deploy.resources.limits.memory.",
         "pids_limit": "Use deploy.resources.limits.pids.",
@@ -207,3 +203,28 @@ TMPFS = Vocabulary(frozenset({"size"}), refused={"mode": _LATER})
 VOLUME_OPTIONS = Vocabulary(frozenset({"nocopy"}), refused={"subpath": _LATER, "labels": _LATER})
 VOLUME = Vocabulary(frozenset({"driver", "driver_opts", "external", "labels", "name"}))
 """An entry of the top level's `volumes:`."""
+
+NETWORK = Vocabulary(
+    frozenset({"name", "driver", "driver_opts", "ipam", "external", "internal", "attachable", "labels"})
+    | {"enable_ipv4", "enable_ipv6"}
+)
+"""An entry of the top level's `networks:`."""
+EXTERNAL = Vocabulary(frozenset({"name"}))
+IPAM = Vocabulary(frozenset({"driver", "config", "options"}))
+SUBNET = Vocabulary(frozenset({"subnet", "ip_range", "gateway", "aux_addresses"}))
+
+_OWN_ADDRESS = "each task gets an address of its own, and is found by its service's name"
+_BY_NAME = "Remove it: a task's links are in the order of their networks' names, from eth0."
+
+NETWORK_USE = Vocabulary(
+    frozenset({"aliases", "driver_opts"}),
+    ignored={"ipv4_address": _OWN_ADDRESS, "ipv6_address": _OWN_ADDRESS},
+    refused={
+        "gw_priority": "Remove it: the default route always leads through the node's own bridge.",
+        "interface_name": _BY_NAME,
+        "link_local_ips": "Remove it: networks are routed, and carry no link-local addresses.",
+        "mac_address": "Remove it: networks are routed, so no other container sees a hardware address.",
+        "priority": _BY_NAME,
+    },
+)
+"""What a service says of a network that it is on."""

@@ -28,7 +28,10 @@ CARRIED_OUT = {
     "image": "other:1",
     "init": "true",
     "labels": "{a: b}",
+    "links": "['web:www']",
     "logging": "{driver: json-file, options: {max-size: 1m}}",
+    "network_mode": "host",
+    "networks": "{default: {aliases: [www]}}",
     "oom_score_adj": "100",
     "ports": "['8080:80']",
     "read_only": "true",
@@ -48,12 +51,12 @@ CARRIED_OUT = {
 }
 IGNORED = (
     *("build", "cgroupns_mode", "cgroup_parent", "container_name", "devices", "domainname", "expose"),
-    *("external_links", "ipc", "links", "mac_address", "network_mode", "pid", "privileged"),
+    *("external_links", "ipc", "mac_address", "pid", "privileged"),
     *("shm_size", "userns_mode"),
 )
 REFUSED = (
     *("cpu_quota", "cpu_shares", "cpuset", "credential_spec", "extends", "isolation", "mem_limit", "memswap_limit"),
-    *("networks", "volume_driver", "volumes_from", "apparmor", "seccomp", "no_new_privileges"),
+    *("volume_driver", "volumes_from", "apparmor", "seccomp", "no_new_privileges"),
 )
 DEPLOY_CARRIED_OUT = {
     "endpoint_mode": "dnsrr",

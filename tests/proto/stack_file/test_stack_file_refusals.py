@@ -106,7 +106,7 @@ def test_a_file_that_is_no_stack_is_refused(text: str, place: str, message: str)
     ("body", "place", "message"),
     [
         ("imagee: x", "4:5", "unknown key services.web.imagee"),
-        ("networks: [a]", "4:5", "services.web.networks is not supported"),
+        ("profiles: [a]", "4:5", "services.web.profiles is not supported"),
         ("extends: {service: x}", "4:5", "services.web.extends is not supported"),
         ("mem_limit: 5m", "4:5", "services.web.mem_limit is not supported"),
         ("hostname: true", "4:15", 'services.web.hostname must be text, not "true"'),
@@ -363,22 +363,23 @@ def test_all_that_is_not_carried_out_is_told_at_once() -> None:
     text = """services:
   web:
     image: web:1
-    networks: [a]
+    profiles: [a]
     scale: 2
   db:
     image: db:1
-    networks: [a]
-networks: {a: }
+    profiles: [a]
+include: [a]
 """
     error = refusal(text)
     assert error.message.splitlines() == [
-        "web.yaml:9:1: networks is not supported",
-        "web.yaml:4:5: services.web.networks is not supported",
+        "web.yaml:9:1: include is not supported",
+        "web.yaml:4:5: services.web.profiles is not supported",
         "web.yaml:5:5: services.web.scale is not supported",
-        "web.yaml:8:5: services.db.networks is not supported",
+        "web.yaml:8:5: services.db.profiles is not supported",
     ]
     assert error.remedy.splitlines() == [
-        "Overlay networks are not available yet: remove them. Published ports work without.",
+        "Give every file on the command line: -c A -c B.",
+        "Put such services into a file of their own: -c A -c B.",
         "Use deploy.replicas.",
     ]
 

@@ -58,10 +58,10 @@ def test_the_least_service_has_swarms_defaults() -> None:
 
 def test_the_guides_example_can_be_deployed() -> None:
     text, *_ = re.findall(r"```yaml\n(.*?)```", GUIDE.read_text(), re.DOTALL)
-    parsed = parse_stack([("blog.yaml", text)], stack="blog", environment={"DB_ADDRESS": "10.0.0.1"})
+    parsed = parse_stack([("blog.yaml", text)], stack="blog", environment={})
     assert parsed.warnings == ()
     assert [spec.name for spec in parsed.services] == ["blog_db", "blog_wordpress"]
-    assert parsed.services[1].task_template.container_spec.extra_hosts == ("db:10.0.0.1",)
+    assert [use.aliases for use in parsed.services[0].task_template.networks] == [("db",)]
 
 
 def test_the_example_is_six_replicas_on_port_8080() -> None:
@@ -428,11 +428,11 @@ services:
 
 
 def test_what_docker_ignores_is_ignored_with_a_warning_that_names_it() -> None:
-    text = "version: '3.8'\nname: x\nservices:\n  web:\n    image: a\n    build: .\n    links: [b]\n"
+    text = "version: '3.8'\nname: x\nservices:\n  web:\n    image: a\n    build: .\n    pid: host\n"
     assert parse(text).warnings == (
         "a.yaml:2:1: name is ignored: the stack's name is the one on the command line",
         "a.yaml:6:5: services.web.build is ignored: images are pulled from a registry: build and push it first",
-        "a.yaml:7:5: services.web.links is ignored: it has no effect in a cluster",
+        "a.yaml:7:5: services.web.pid is ignored: it has no effect in a cluster",
     )
 
 

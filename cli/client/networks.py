@@ -1,0 +1,140 @@
+"""The managers' networks as the commands see them. A worker asks the managers that it knows, with its certificate."""
+
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Mapping, Sequence
+from contextlib import asynccontextmanager
+from typing import Any
+
+from pyswarm.cli.client.control import CALL_TIMEOUT_SECONDS, ControlClient, connect
+from pyswarm.cli.client.local_socket import for_root_only, is_served
+from pyswarm.cli.records import NetworkList
+from pyswarm.cli.settings import Settings
+from pyswarm.proto.codec.messages import from_message, to_message
+from pyswarm.proto.errors import InvalidArgument, NotFound, PermissionDenied
+from pyswarm.proto.model.network_views import NetworkNews
+from pyswarm.proto.model.networks import NetworkSpec
+from pyswarm.proto.model.objects import Attachment, Network, Service
+from pyswarm.proto.node_record import read_node_record
+from pyswarm.proto.rpc.client import ManagerPool
+from pyswarm.proto.rpc.tls import channel_credentials
+from pyswarm.proto.v1 import networks_pb2 as pb
+from pyswarm.proto.v1 import networks_pb2_grpc, types_pb2
+
+_NO_SUCH_METHOD = "it is open to nobody"
+"""How the gate of a manager ends its refusal of a method that its version does not have (proto/rpc/server.py)."""
+
+OverChannel = Callable[[Callable[[Any], Awaitable[Any]]], Awaitable[Any]]
+"""Has a question asked over a channel to a manager."""
+
+
+class NetworksClient:
+    def __init__(self, over_channel: OverChannel) -> None:
+        self._over_channel = over_channel
+
+    @classmethod
+    def beside(cls, control: ControlClient) -> "NetworksClient":
+        """Return a client of the same manager."""
+        return cls(lambda ask: ask(control.channel))
+
+    async def create(self, spec: NetworkSpec) -> tuple[Network, Sequence[str]]:
+        """Return the new network, and what the managers warn of."""
+        answer = await self._ask("CreateNetwork", pb.CreateNetworkRequest(spec=to_message(spec, types_pb2.NetworkSpec)))
+        return from_message(answer.network, Network), tuple(answer.warnings)
+
+    async def networks(self, names: Sequence[str] = (), *, with_views: bool = False) -> NetworkList:
+        """Return the stored networks of these ids, names or unique id prefixes; all, if none is named."""
+        try:
+            answer = await self._ask("ListNetworks", pb.ListNetworksRequest(ids=names, with_views=with_views))
+        except PermissionDenied as error:
+            if not error.message.endswith(_NO_SUCH_METHOD):
+                raise
+            return NetworkList(awaits_upgrade=True)
+        return NetworkList(
+            tuple(from_message(message, Network) for message in answer.networks),
+            frozenset(answer.used_ids),
+            tuple(from_message(message, NetworkNews) for message in answer.views),
+            answer.awaits_upgrade,
+        )
+
+    async def network(self, name: str, *, with_view: bool = False) -> tuple[Network, NetworkNews]:
+        """Return the stored network of this id, name or unique id prefix, and what is on it if that is asked for."""
+        _check_name(name)
+        found = await self.networks([name], with_views=with_view)
+        if not found.networks:
+            raise no_such_network(name)
+        return found.networks[0], found.views[0] if found.views else NetworkNews()
+
+    async def by_id(self, ids: Collection[str]) -> Mapping[str, Network]:
+        """Return those of these networks that are still there; without any, nobody is asked."""
+        stored = (await self.networks()).networks if ids else ()
+        return {network.id: network for network in stored if network.id in ids}
+
+    async def of_services(self, services: Sequence[Service]) -> Mapping[str, Network]:
+        """Return the networks on which the services have virtual addresses, by id."""
+        return await self.by_id({each.network_id for service in services for each in service.virtual_addresses})
+
+    async def remove(self, name: str) -> None:
+        _check_name(name)
+        await self._ask("RemoveNetwork", pb.RemoveNetworkRequest(id=name))
+
+    async def prune(self, ids: Sequence[str]) -> Sequence[str]:
+        """Remove those of these networks that nothing uses; return their names."""
+        return tuple((await self._ask("PruneNetworks", pb.PruneNetworksRequest(ids=ids))).names) if ids else ()
+
+    async def connect(self, network_id: str, container_id: str, *, aliases: Sequence[str], address: str) -> Attachment:
+        request = pb.ConnectContainerRequest(
+            network=network_id, container_id=container_id, aliases=aliases, address=address
+        )
+        return from_message(await self._ask("ConnectContainer", request), Attachment)
+
+    async def disconnect(self, network_id: str, container_id: str) -> None:
+        await self._ask(
+            "DisconnectContainer", pb.DisconnectContainerRequest(network=network_id, container_id=container_id)
+        )
+
+    async def _ask(self, method: str, request: object) -> Any:
+        def ask(channel: Any) -> Awaitable[Any]:
+            call = getattr(networks_pb2_grpc.NetworksStub(channel), method)
+            answer: Awaitable[Any] = call(request, timeout=CALL_TIMEOUT_SECONDS)
+            return answer
+
+        return await self._over_channel(ask)
+
+
+def no_such_network(name: str) -> NotFound:
+    return NotFound(f"network {name} not found", remedy="`pyswarm network ls` lists what there is.")
+
+
+def is_in_a_cluster(settings: Settings) -> bool:
+    """Return whether there are managers to ask. Raises FailedPrecondition when the node's record is damaged."""
+    return bool(settings.host or is_served(settings.paths.manager_socket) or read_node_record(settings.paths.node_file))
+
+
+@asynccontextmanager
+async def connect_networks(settings: Settings, *, from_any_node: bool = False) -> AsyncIterator[NetworksClient]:
+    """Yield a client of the managers. Raises NotAManager on a worker, unless it may be asked `from_any_node`."""
+    addresses = _managers_of_a_worker(settings) if from_any_node else []
+    if not addresses:
+        async with connect(settings) as control:
+            yield NetworksClient.beside(control)
+        return
+    try:
+        credentials = channel_credentials(settings.paths.certificates)
+    except PermissionError as error:
+        raise for_root_only(settings.paths.certificates) from error
+    pool = ManagerPool(addresses, lambda: credentials)
+    try:
+        yield NetworksClient(pool.call)
+    finally:
+        await pool.close()
+
+
+def _managers_of_a_worker(settings: Settings) -> list[str]:
+    if settings.host or is_served(settings.paths.manager_socket):
+        return []
+    record = read_node_record(settings.paths.node_file)
+    return [] if record is None or record.is_manager else [manager.addr for manager in record.managers]
+
+
+def _check_name(name: str) -> None:
+    if not name.strip():
+        raise InvalidArgument("an empty name is no network", remedy="Give the name or id of a network.")

@@ -1,0 +1,81 @@
+"""What this node itself knows of networks: its containers, and which addresses their links have.
+
+The managers know the stored networks (networks.py); `bridge`, `host` and `none` are known here alone.
+"""
+
+import asyncio
+from collections.abc import Sequence
+from itertools import pairwise
+from pathlib import Path
+from typing import cast
+
+from msgspec import Struct
+
+from pyswarm.cli.client.containers import TASK_NAME_LABEL
+from pyswarm.cli.client.local_socket import is_served
+from pyswarm.cli.client.runtime import CALL_TIMEOUT_SECONDS, runtime_channel
+from pyswarm.cli.settings import Settings
+from pyswarm.cli.view.container_json import own_address
+from pyswarm.proto.errors import OutcomeUnknown
+from pyswarm.proto.model.networks import HOST
+from pyswarm.proto.v1 import runtime_pb2 as pb
+from pyswarm.proto.v1 import runtime_pb2_grpc
+
+LINK_SECONDS = 15.0
+"""How long a node may take to hear from the managers of a container's new link, and to make it."""
+_LOOK_SECONDS = 0.02
+
+
+class LiveContainer(Struct, frozen=True):
+    """`address` is the one that its host name means."""
+
+    id: str
+    name: str
+    pid: int
+    address: str
+    is_on_host: bool
+
+
+async def live_containers(settings: Settings) -> Sequence[LiveContainer]:
+    """Return the containers of this node that have not ended; none where no runtime runs."""
+    if not is_served(settings.paths.runtime_socket):
+        return ()
+    async with runtime_channel(settings) as channel:
+        stub = cast("runtime_pb2_grpc.RuntimeAsyncStub", runtime_pb2_grpc.RuntimeStub(channel))
+        answer = await stub.ListContainers(pb.ListContainersRequest(), timeout=CALL_TIMEOUT_SECONDS)
+    return [
+        LiveContainer(
+            each.id,
+            each.config.labels.get(TASK_NAME_LABEL, each.id),
+            each.pid,
+            own_address(each.config),
+            each.config.network_namespace == HOST,
+        )
+        for each in answer.containers
+        if each.state != pb.STOPPED
+    ]
+
+
+async def until_link(container: LiveContainer, address: str, *, is_there: bool) -> None:
+    """Return once the container has the address, or has it no more; or has ended. Raises OutcomeUnknown."""
+    try:
+        async with asyncio.timeout(LINK_SECONDS):
+            # The kernel tells of new addresses only within the container's namespace, which a client does not enter.
+            while has_address(container.pid, address) not in (is_there, None):  # noqa: ASYNC110
+                await asyncio.sleep(_LOOK_SECONDS)
+    except TimeoutError as error:
+        state = "does not have" if is_there else "still has"
+        raise OutcomeUnknown(
+            f"the managers have stored it, but after {LINK_SECONDS:g} seconds {container.name} {state} {address}",
+            remedy="It is done when this node hears of it: `pyswarm info` tells whether its worker runs.",
+        ) from error
+
+
+def has_address(pid: int, address: str) -> bool | None:
+    """Return whether the network namespace of a process has an IPv4 address; None if there is no such process."""
+    try:
+        lines = Path(f"/proc/{pid}/net/fib_trie").read_text().splitlines()
+    except (FileNotFoundError, ProcessLookupError):
+        return None
+    # A leaf of the kernel's routing tree is a line with its address, and below it one for each route.
+    return any(leaf.split()[-1:] == [address] and "host LOCAL" in route for leaf, route in pairwise(lines))

@@ -1,0 +1,174 @@
+"""`pyswarm network …`: making, listing and removing. Looking into one, and connecting, are in files of their own."""
+
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+import click
+
+from pyswarm.cli.client.networks import connect_networks, is_in_a_cluster
+from pyswarm.cli.client.run import run
+from pyswarm.cli.commands.network_connect import connect, disconnect
+from pyswarm.cli.commands.network_inspect import inspect
+from pyswarm.cli.commands.shared import (
+    echo_each_failure,
+    echo_list,
+    failures_of,
+    filter_option,
+    format_option,
+    no_trunc_option,
+    parse_filters,
+    quiet_option,
+    warn_of,
+)
+from pyswarm.cli.flags.networks import new_network
+from pyswarm.cli.flags.since import earliest
+from pyswarm.cli.flags.unsupported import refused_option
+from pyswarm.cli.noun import Noun
+from pyswarm.cli.settings import Settings, pass_settings
+from pyswarm.cli.view.filters import labels_match
+from pyswarm.cli.view.networks import FURTHER_COLUMNS, NETWORK_COLUMNS, PREDEFINED, keep_networks, network_row
+from pyswarm.proto.clock import SYSTEM_CLOCK
+from pyswarm.proto.codec.validate_network import validate_network
+from pyswarm.proto.errors import FailedPrecondition, NotFound, SwarmError
+from pyswarm.proto.model.networks import BUILT_IN, INGRESS
+from pyswarm.proto.model.objects import Network
+
+NETWORK_FILTERS = ("dangling", "driver", "id", "label", "name", "scope", "type")
+PRUNE_FILTERS = ("until", "label", "label!")
+_CHOICES = {
+    "dangling": ("true", "false", "1", "0"),
+    "scope": ("swarm", "local", "global"),
+    "type": ("custom", "builtin"),
+}
+
+
+@click.group(cls=Noun, help="Manage networks: containers on one reach each other by name, on all nodes.")
+def network() -> None:
+    pass
+
+
+for command in (inspect, connect, disconnect):
+    network.add_command(command)
+
+
+@network.command(help="Create a network.")
+@click.option(
+    "-d", "--driver", default="", help="overlay, or bridge: containers meet those of their own node (overlay)"
+)
+@click.option(
+    "-o", "--opt", multiple=True, metavar="KEY[=VALUE]", help="encrypted, com.docker.network.driver.mtu=BYTES"
+)
+@click.option("--label", multiple=True, metavar="NAME=VALUE", help="Set a label")
+@click.option("--internal", is_flag=True, help="Give containers no way out of the network")
+@click.option("--attachable", is_flag=True, help="Let containers be connected by hand")
+@click.option("--ipv4/--no-ipv4", default=True, hidden=True)
+@click.option("--ipv6", is_flag=True, help="Give containers IPv6 addresses as well")
+@click.option("--subnet", multiple=True, metavar="CIDR", help="The network's addresses (a free one of the pools)")
+@click.option("--ip-range", multiple=True, metavar="CIDR", help="Hand out addresses from this part of the subnet")
+@click.option("--gateway", multiple=True, metavar="ADDRESS", help="The gateway in the subnet (its first address)")
+@click.option("--aux-address", multiple=True, metavar="NAME=ADDRESS", help="An address that is never handed out")
+@click.option("--ipam-driver", default="default", hidden=True)
+@click.option("--ipam-opt", multiple=True, metavar="KEY=VALUE", help="Options that are kept with the subnets")
+@click.option("--scope", type=click.Choice(["swarm", "local"]), help="local is the same as --driver bridge")
+@click.option("--config-only", is_flag=True, help="Only hold subnets and options for another network")
+@click.option("--config-from", default="", metavar="NETWORK", help="Take subnets and options from that network")
+@refused_option("--ingress", is_flag=True, remedy="The routing mesh is always there, and has no subnet to choose.")
+@click.argument("name", metavar="NETWORK")
+@pass_settings
+def create(settings: Settings, /, name: str, **flags: Any) -> None:
+    spec = new_network(name, flags)
+    validate_network(spec)
+
+    async def make() -> tuple[Network, Sequence[str]]:
+        async with connect_networks(settings) as client:
+            return await client.create(spec)
+
+    made, warnings = run(make())
+    warn_of(warnings)
+    click.echo(made.id)
+
+
+@network.command("ls", help="List networks. A worker lists those that are attachable or have containers on it.")
+@filter_option
+@format_option
+@quiet_option
+@no_trunc_option
+@pass_settings
+def list_networks(settings: Settings, filters: Sequence[str], format_: str, quiet: bool, no_trunc: bool) -> None:
+    wanted = parse_filters(filters, NETWORK_FILTERS, choices=_CHOICES)
+
+    async def find() -> list[Network]:
+        if not is_in_a_cluster(settings):
+            return keep_networks((PREDEFINED[name] for name in BUILT_IN), wanted, used=())
+        async with connect_networks(settings, from_any_node=True) as client:
+            stored = await client.networks()
+        return keep_networks((*PREDEFINED.values(), *stored.networks), wanted, used=stored.used_ids)
+
+    rows = [network_row(each, no_trunc=no_trunc) for each in run(find())]
+    is_template = format_.removeprefix("table").strip() != ""
+    echo_list(rows, NETWORK_COLUMNS + (FURTHER_COLUMNS if is_template else ()), format_=format_, quiet=quiet)
+
+
+@network.command("rm", help="Remove networks that nothing uses.")
+@click.option("-f", "--force", is_flag=True, help="Do not mind when there is no such network")
+@click.argument("names", metavar="NETWORK...", nargs=-1, required=True)
+@pass_settings
+def remove(settings: Settings, force: bool, names: Sequence[str]) -> None:
+    async def remove_all() -> list[SwarmError]:
+        async with connect_networks(settings) as client:
+
+            async def remove_one(name: str) -> None:
+                _check_removable(name)
+                try:
+                    await client.remove(name)
+                except NotFound:
+                    if not force:
+                        raise
+                else:
+                    click.echo(name)
+
+            return await failures_of(names, remove_one)
+
+    echo_each_failure(run(remove_all()))
+
+
+def _check_removable(name: str) -> None:
+    if name in PREDEFINED:
+        remedy = (
+            "`pyswarm update --mesh-nodes` says which nodes take connections for others." if name == INGRESS else ""
+        )
+        raise FailedPrecondition(f"{name} is a pre-defined network and cannot be removed", remedy=remedy)
+
+
+@network.command(help="Remove all networks that no service and no container uses.")
+@click.option("-f", "--force", is_flag=True, help="Do not ask")
+@click.option(
+    "--filter", "filters", multiple=True, metavar="KEY=VALUE", help="Only what matches: until=TIME, label=NAME[=VALUE]"
+)
+@pass_settings
+def prune(settings: Settings, force: bool, filters: Sequence[str]) -> None:
+    wanted = parse_filters(filters, PRUNE_FILTERS)
+    if not force:
+        click.confirm("This removes all networks of the cluster that nothing uses. Go on?", abort=True, err=True)
+    run(remove_unused_networks(settings, wanted))
+
+
+async def remove_unused_networks(settings: Settings, wanted: Mapping[str, Sequence[str]]) -> None:
+    """Remove the networks that match and that nothing uses, and tell which. Raises NotAManager."""
+    before = earliest(wanted.get("until", ()), now=SYSTEM_CLOCK.now())
+    async with connect_networks(settings) as client:
+        stored = await client.networks()
+        # Those that only hold settings are used by nothing until somebody names them: Docker keeps them, too.
+        removed = await client.prune(
+            [
+                each.id
+                for each in stored.networks
+                if each.id not in stored.used_ids
+                and not each.spec.config_only
+                and each.created_at < before
+                and labels_match(wanted.get("label", ()), each.spec.labels)
+                and not any(labels_match([text], each.spec.labels) for text in wanted.get("label!", ()))
+            ]
+        )
+    if removed:
+        click.echo("\n".join(["Deleted Networks:", *removed, ""]))

@@ -1,0 +1,105 @@
+"""`pyswarm network connect` and `disconnect`: a further network for one container of this node."""
+
+from collections.abc import Sequence
+from ipaddress import IPv4Network, IPv6Network, ip_address
+
+import click
+
+from pyswarm.cli.client.containers import connect_containers
+from pyswarm.cli.client.here import must_be_here
+from pyswarm.cli.client.networks import connect_networks
+from pyswarm.cli.client.node_networks import LiveContainer, live_containers, until_link
+from pyswarm.cli.client.run import run
+from pyswarm.cli.flags.networks import listed
+from pyswarm.cli.flags.unsupported import refused_option
+from pyswarm.cli.noun import Command
+from pyswarm.cli.settings import Settings, pass_settings
+from pyswarm.cli.view.networks import PREDEFINED
+from pyswarm.proto.codec.subnet_text import parse_address
+from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, NotFound
+from pyswarm.proto.model.objects import Network
+
+
+@click.command(cls=Command, help="Connect a container of this node to an attachable network, until the container ends.")
+@click.option("--alias", "aliases", multiple=True, metavar="NAME", help="A further name of it on that network")
+@click.option("--ip", default="", metavar="ADDRESS", help="Its IPv4 address (the next free one)")
+@click.option("--ip6", default="", metavar="ADDRESS", help="Its IPv6 address, which lies as far into its subnet")
+@refused_option("--link", remedy="Containers on a network find each other by name: give the other one an --alias.")
+@refused_option("--link-local-ip", remedy="Networks are routed, and carry no link-local addresses: use --ip.")
+@refused_option("--driver-opt", remedy="A link has no options: set the kernel's with the service's --sysctl.")
+@refused_option("--gw-priority", remedy="The default route always leads through the node's own bridge.")
+@click.argument("name", metavar="NETWORK")
+@click.argument("container")
+@pass_settings
+def connect(settings: Settings, aliases: Sequence[str], ip: str, ip6: str, name: str, container: str) -> None:
+    _check_stored(name)
+    wanted, wanted6 = (str(parse_address(text)) if text else "" for text in (ip, ip6))
+
+    async def join() -> None:
+        found = await _running(settings, container)
+        async with connect_networks(settings, from_any_node=True) as client:
+            network, _ = await client.network(name)
+            address = _address_with_twin(network, wanted, wanted6) if wanted6 else wanted
+            attachment = await client.connect(network.id, found.id, aliases=listed(aliases), address=address)
+        await until_link(found, attachment.address, is_there=True)
+
+    run(join())
+
+
+@click.command(cls=Command, help="Take a container of this node off a network that it was connected to by hand.")
+@click.option("-f", "--force", is_flag=True, help="Also one that has ended or is not on this node, by its name or id")
+@click.argument("name", metavar="NETWORK")
+@click.argument("container")
+@pass_settings
+def disconnect(settings: Settings, force: bool, name: str, container: str) -> None:
+    must_be_here(settings)
+    _check_stored(name)
+
+    async def part() -> None:
+        found: LiveContainer | None = None
+        try:
+            found = await _running(settings, container)
+        except (NotFound, FailedPrecondition):
+            if not force:
+                raise
+        async with connect_networks(settings, from_any_node=True) as client:
+            network, view = await client.network(name, with_view=True)
+            wanted = container if found is None else found.id
+            endpoint = next((each for each in view.endpoints if wanted in (each.container_id, each.name)), None)
+            await client.disconnect(network.id, wanted if endpoint is None else endpoint.container_id)
+        if found is not None and endpoint is not None:
+            await until_link(found, endpoint.address, is_there=False)
+
+    run(part())
+
+
+def _check_stored(name: str) -> None:
+    if name in PREDEFINED:
+        raise FailedPrecondition(
+            f"network {name} is not manually attachable",
+            remedy="Make one that is: `pyswarm network create --attachable NAME`.",
+        )
+
+
+async def _running(settings: Settings, name: str) -> LiveContainer:
+    """Return the container of this name, id or unique id prefix. Raises NotFound, FailedPrecondition."""
+    async with connect_containers(settings) as client:
+        container_id = await client.find(name)
+    found = next((each for each in await live_containers(settings) if each.id == container_id), None)
+    if found is None:
+        raise FailedPrecondition(f"container {name} has ended", remedy="`pyswarm ps` lists those that run.")
+    return found
+
+
+def _address_with_twin(network: Network, address: str, twin: str) -> str:
+    """Return the IPv4 address that goes with an IPv6 address; it must be `address`, if that is given."""
+    if len(network.subnets) < 2:
+        raise InvalidArgument(f"--ip6 {twin}: network {network.spec.name} has no IPv6", remedy="Use --ip.")
+    subnet, subnet6 = IPv4Network(network.subnets[0].subnet), IPv6Network(network.subnets[1].subnet)
+    distance = int(ip_address(twin)) - int(subnet6.network_address)
+    if not 0 <= distance < subnet.num_addresses or address not in ("", str(subnet[distance])):
+        raise InvalidArgument(
+            f"--ip6 {twin} does not go with {address or f'an address of {subnet}'}",
+            remedy=f"It must lie as far into {subnet6} as the IPv4 address does into {subnet}: give --ip alone.",
+        )
+    return str(subnet[distance])

@@ -1,0 +1,177 @@
+"""Flags about networks → the model: those of `network create`, and `--network` of services (pure).
+
+Whether the managers take a network is said by proto/codec/validate_network.py.
+"""
+
+import csv
+from collections.abc import Iterable, Mapping, Sequence
+from ipaddress import ip_network
+from typing import Any
+
+from msgspec.structs import replace
+
+from pyswarm.cli.flags.merge import merged
+from pyswarm.cli.flags.values import parse_labels
+from pyswarm.proto.codec.subnet_text import AnySubnet, parse_address, parse_subnet
+from pyswarm.proto.errors import InvalidArgument
+from pyswarm.proto.model.networks import BRIDGE, OVERLAY, NetworkReference, NetworkSpec, Subnet
+
+Flags = Mapping[str, Any]
+
+_LONG_FORM = "Write NAME, or name=NAME,alias=ALIAS,driver-opt=KEY=VALUE."
+
+
+def new_network(name: str, flags: Flags) -> NetworkSpec:
+    """Return the network that the flags of `network create` describe. Raises InvalidArgument."""
+    if not flags["ipv4"]:
+        raise InvalidArgument(
+            "--ipv4=false is not supported: a container's IPv6 address follows from its IPv4 address",
+            remedy="Leave it out: with --ipv6 containers have both.",
+        )
+    if flags["ipam_driver"] != "default":
+        raise InvalidArgument(
+            f"--ipam-driver {flags['ipam_driver']} is not supported: the managers hand out all addresses",
+            remedy="Leave it out: --subnet, --ip-range and --aux-address say which they may take.",
+        )
+    return NetworkSpec(
+        name=name,
+        labels=parse_labels(flags["label"]),
+        driver=_driver(flags),
+        options=_pairs("--opt", flags["opt"]),
+        internal=flags["internal"],
+        attachable=flags["attachable"],
+        ipv6=flags["ipv6"],
+        subnets=parse_subnets(
+            listed(flags["subnet"]),
+            ranges=listed(flags["ip_range"]),
+            gateways=listed(flags["gateway"]),
+            auxiliary=_pairs("--aux-address", flags["aux_address"]),
+        ),
+        ipam_options=_pairs("--ipam-opt", flags["ipam_opt"]),
+        config_only=flags["config_only"],
+        config_from=flags["config_from"],
+    )
+
+
+def listed(values: Iterable[str]) -> list[str]:
+    """Return the values of a flag that may be repeated, and may have several with commas between."""
+    return [part.strip() for value in values for part in value.split(",")]
+
+
+def _driver(flags: Flags) -> str:
+    driver: str = flags["driver"]
+    if flags["scope"] != "local" or flags["config_only"]:
+        return driver
+    if driver == OVERLAY:
+        raise InvalidArgument(
+            "--scope local contradicts --driver overlay, which spans the cluster",
+            remedy="With --driver bridge, containers meet only those of their own node.",
+        )
+    return driver or BRIDGE
+
+
+def _pairs(flag: str, values: Iterable[str]) -> dict[str, str]:
+    pairs = {}
+    for text in values:
+        key, _, value = text.partition("=")
+        if not key:
+            raise InvalidArgument(f'{flag} "{text}" has no name', remedy="Write NAME=VALUE.")
+        pairs[key] = value
+    return pairs
+
+
+def parse_subnets(
+    texts: Sequence[str], *, ranges: Sequence[str], gateways: Sequence[str], auxiliary: Mapping[str, str]
+) -> tuple[Subnet, ...]:
+    """Return the subnets, each with the range, gateway and auxiliary addresses that lie in it; IPv4 first."""
+    subnets: dict[int, AnySubnet] = {}
+    for subnet in map(parse_subnet, texts):
+        if subnet.version in subnets:
+            raise InvalidArgument(
+                f"--subnet {subnet}: {subnets[subnet.version]} is the network's subnet for IPv{subnet.version} already",
+                remedy="Give one that is large enough.",
+            )
+        subnets[subnet.version] = subnet
+    range_of = _one_each("--ip-range", [str(parse_subnet(text)) for text in ranges], subnets)
+    gateway_of = _one_each("--gateway", [str(parse_address(text)) for text in gateways], subnets)
+    named: dict[int, dict[str, str]] = {version: {} for version in subnets}
+    for name, text in auxiliary.items():
+        address = str(parse_address(text))
+        named[_version_of("--aux-address", address, subnets)][name] = address
+    return tuple(Subnet(str(subnets[v]), range_of.get(v, ""), gateway_of.get(v, ""), named[v]) for v in sorted(subnets))
+
+
+def _one_each(flag: str, parts: Sequence[str], subnets: Mapping[int, AnySubnet]) -> dict[int, str]:
+    """Return ranges or addresses by the IP version of the subnets that they lie in."""
+    found: dict[int, str] = {}
+    for part in parts:
+        version = _version_of(flag, part, subnets)
+        if found.setdefault(version, part) != part:
+            message = f"{flag} {part}: {subnets[version]} has {found[version]} already"
+            raise InvalidArgument(message, remedy="Give one of them.")
+    return found
+
+
+def _version_of(flag: str, part: str, subnets: Mapping[int, AnySubnet]) -> int:
+    inner = ip_network(part)
+    outer = subnets.get(inner.version)
+    if outer is None or inner[0] not in outer or inner[-1] not in outer:
+        raise InvalidArgument(f"no matching subnet for {flag} {part}", remedy="Give the --subnet that it lies in, too.")
+    return inner.version
+
+
+def parse_network(text: str) -> NetworkReference:
+    """Return the use of a network in `NAME` or `name=NAME,alias=ALIAS,driver-opt=KEY=VALUE`."""
+    name, aliases, options = text, [], {}
+    if "=" in text:
+        name = ""
+        for key, value in _fields(text):
+            if key == "name":
+                name = value
+            elif key == "alias":
+                aliases.append(value)
+            elif key == "driver-opt":
+                options.update(_pairs("driver-opt", [value]))
+            elif key in ("ip", "ip6", "link-local-ip", "mac-address"):
+                remedy = "Leave it out: each task gets addresses of its own, and is found by its service's name."
+                raise InvalidArgument(f'network "{text}": {key} is not for services', remedy=remedy)
+            else:
+                raise InvalidArgument(f'network "{text}": "{key}" is unknown', remedy=_LONG_FORM)
+    if not name:
+        raise InvalidArgument(f'network "{text}" has no name', remedy=_LONG_FORM)
+    return NetworkReference(network_name=name, aliases=tuple(dict.fromkeys(aliases)), options=options)
+
+
+def _fields(text: str) -> list[tuple[str, str]]:
+    try:
+        parts = [part.partition("=") for part in next(csv.reader([text]), [])]
+    except csv.Error as error:
+        raise InvalidArgument(f'network "{text}": {error}', remedy=_LONG_FORM) from error
+    if alone := [key for key, equals, _ in parts if not equals]:
+        raise InvalidArgument(f'network "{text}": "{alone[0]}" has no value', remedy=_LONG_FORM)
+    return [(key.strip().lower(), value.strip()) for key, _, value in parts]
+
+
+def name_among(networks: Sequence[NetworkReference], wanted: str) -> str:
+    """Return the name of that network which has this name, or alone an id that begins so; else `wanted` itself."""
+    named = [use.network_name for use in networks if use.network_name.casefold() == wanted.casefold()]
+    found = named or [use.network_name for use in networks if wanted and use.network_id.startswith(wanted)]
+    return found[0] if len(found) == 1 else wanted
+
+
+def with_networks(networks: Sequence[NetworkReference], flags: Flags) -> tuple[NetworkReference, ...]:
+    """Return the networks with what the flags of create (`network`) or update (`network_add`, `network_rm`) say.
+
+    To add a network that is there changes its aliases and options.
+    """
+    ids = {use.network_name: use.network_id for use in networks}
+    added: dict[str, NetworkReference] = {}
+    for use in map(parse_network, (*flags.get("network", ()), *flags.get("network_add", ()))):
+        name = name_among(networks, use.network_name)
+        if name in added:
+            raise InvalidArgument(
+                f"network {name} is given twice", remedy=f"Give it once: name={name},alias=ONE,alias=ANOTHER."
+            )
+        added[name] = replace(use, network_id=ids.get(name, ""), network_name=name)
+    changed = merged(networks, added.values(), flags.get("network_rm", ()), lambda use: use.network_name)
+    return tuple(sorted(changed, key=lambda use: use.network_name)) if added else changed
