@@ -71,7 +71,7 @@ def _on(networks: Sequence[Network], name: bytes, stack: str) -> _Found | None:
         return _Found(named[0], _tasks(*named))
     others = None
     for network in networks:
-        if endpoints := network.endpoints_named.get(name):
+        if endpoints := network.containers_named(name):
             if own := [each.address for each in endpoints if network.stack_of(each) == stack]:
                 return _Found(network, own)
             others = others or _Found(network, [each.address for each in endpoints])

@@ -4,7 +4,7 @@ Records go in, each at a cost of its own; what a question is answered with is de
 four bytes, names are in small letters.
 """
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, ip_address
 from sys import intern
 from typing import NamedTuple, TypeVar
@@ -40,7 +40,8 @@ class Network:
         self.services: dict[str, Service] = {}
         self.endpoints: dict[bytes, Endpoint] = {}
         self.services_named: dict[bytes, list[Service]] = {}
-        self.endpoints_named: dict[bytes, list[Endpoint]] = {}
+        self.endpoints_named: dict[bytes, Endpoint | dict[bytes, Endpoint]] = {}
+        """Nearly every name is of one, which is kept as it is: a table for each would take more than all the rest."""
         self.service_at: dict[bytes, Service] = {}
         self.serving: dict[str, set[bytes]] = {}
         """Addresses by service id."""
@@ -63,6 +64,10 @@ class Network:
         if len(address) != 4:
             number = -1 if self.to_twin is None else number - self.to_twin
         return number.to_bytes(4) if number in self.span else b""
+
+    def containers_named(self, name: bytes) -> Collection[Endpoint]:
+        found = self.endpoints_named.get(name)
+        return () if found is None else found.values() if isinstance(found, dict) else (found,)
 
     def stack_of(self, endpoint: Endpoint) -> str:
         service = self.services.get(endpoint.service_id)
@@ -147,7 +152,11 @@ class Zone:
         network.endpoints[address] = endpoint
         self._places.setdefault(endpoint.container_id, []).append((network, endpoint))
         for name in names:
-            network.endpoints_named.setdefault(name, []).append(endpoint)
+            others = network.endpoints_named.setdefault(name, endpoint)
+            if isinstance(others, dict):
+                others[address] = endpoint
+            elif others is not endpoint:
+                network.endpoints_named[name] = {others.address: others, address: endpoint}
         if record.is_serving and endpoint.service_id:
             network.serving.setdefault(endpoint.service_id, set()).add(address)
 
@@ -176,7 +185,11 @@ class Zone:
             return
         _take_out(self._places, endpoint.container_id, (network, endpoint))
         for name in endpoint.names:
-            _take_out(network.endpoints_named, name, endpoint)
+            named = network.endpoints_named[name]
+            if isinstance(named, dict) and len(named) > 1:
+                del named[address]
+            else:
+                del network.endpoints_named[name]
         if (serving := network.serving.get(endpoint.service_id)) is not None:
             serving.discard(address)
             if not serving:
