@@ -2,13 +2,15 @@
 
 import asyncio
 import os
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from pathlib import Path
+from typing import Any
 
 import click
 
 from pyswarm.cli.client.addresses import advertise_address, listen_address, machine_addresses
 from pyswarm.cli.client.daemon import ensure_running
+from pyswarm.cli.client.data_path import data_path_address
 from pyswarm.cli.client.run import run
 from pyswarm.cli.client.supervisor import ask
 from pyswarm.cli.commands.shared import say
@@ -95,18 +97,26 @@ def _read_key(path: Path) -> str:
 @click.option("--key-file", metavar="FILE", required=True, help="The key of the backup; `-` reads it from a prompt")
 @click.option("--advertise-addr", default="", metavar="IP|INTERFACE", help="Address that other nodes shall use")
 @click.option("--listen-addr", default="0.0.0.0", metavar="IP|INTERFACE", help="Address to listen on (0.0.0.0)")
+@click.option("--data-path-addr", default="", metavar="IP|INTERFACE", help="Address for packets between containers")
 @click.argument("file", metavar="FILE")
 @pass_settings
-def restore(settings: Settings, key_file: str, advertise_addr: str, listen_addr: str, file: str) -> None:
+def restore(
+    settings: Settings, key_file: str, advertise_addr: str, listen_addr: str, data_path_addr: str, file: str
+) -> None:
     path = Path(file).absolute()
     path.open("rb").close()  # says at once that it cannot be read
     key = click.prompt("Key", hide_input=True) if key_file == "-" else _read_key(Path(key_file))
     parse_key(key)
-    address = advertise_address(advertise_addr, machine_addresses())
-    run(_restore(settings, path, key.strip(), address, listen_address(listen_addr, machine_addresses())))
+    own = machine_addresses()
+    addresses = {
+        "advertise_addr": advertise_address(advertise_addr, own),
+        "listen_addr": listen_address(listen_addr, own),
+        **data_path_address(data_path_addr, own),
+    }
+    run(_restore(settings, path, key.strip(), addresses))
 
 
-async def _restore(settings: Settings, path: Path, key: str, address: str, listen: str) -> None:
+async def _restore(settings: Settings, path: Path, key: str, addresses: Mapping[str, Any]) -> None:
     await ensure_running(settings)
     answer = await ask(
         settings,
@@ -115,8 +125,7 @@ async def _restore(settings: Settings, path: Path, key: str, address: str, liste
         say=say,
         file=str(path),
         key=key,
-        advertise_addr=address,
-        listen_addr=listen,
+        **addresses,
     )
     said = restored(
         answer["node_id"],

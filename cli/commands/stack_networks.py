@@ -5,6 +5,7 @@ from msgspec.structs import replace
 from pyswarm.cli.client.control import ControlClient
 from pyswarm.cli.client.networks import NetworksClient
 from pyswarm.cli.commands.shared import say
+from pyswarm.cli.flags.networks import is_short_id
 from pyswarm.proto.codec.stack_file import StackFile
 from pyswarm.proto.errors import FailedPrecondition, NotFound
 
@@ -26,12 +27,11 @@ async def fitted_to_cluster(client: ControlClient, parsed: StackFile) -> StackFi
         say(f"Warning: {_UPGRADING}: the services get none, and do not find each other by name until the next deploy")
         apart = tuple(replace(s, task_template=replace(s.task_template, networks=())) for s in parsed.services)
         return replace(parsed, services=apart, networks=())
-    there = {name for network in stored.networks for name in (network.id, network.spec.name.casefold())}
-    there |= {spec.name.casefold() for spec in parsed.networks}
+    there = {spec.name.casefold() for spec in (*parsed.networks, *(network.spec for network in stored.networks))}
     missing = [
         (name, place)
         for name, place in parsed.external_networks.items()
-        if name.casefold() not in there and not any(network.id.startswith(name) for network in stored.networks)
+        if name.casefold() not in there and not any(is_short_id(name, network.id) for network in stored.networks)
     ]
     if missing:
         raise NotFound(

@@ -18,6 +18,7 @@ from pyswarm.proto.model.networks import BRIDGE, OVERLAY, NetworkReference, Netw
 
 Flags = Mapping[str, Any]
 
+_SHORT_ID = 12
 _LONG_FORM = "Write NAME, or name=NAME,alias=ALIAS,driver-opt=KEY=VALUE."
 
 
@@ -153,10 +154,15 @@ def _fields(text: str) -> list[tuple[str, str]]:
 
 
 def name_among(networks: Sequence[NetworkReference], wanted: str) -> str:
-    """Return the name of that network which has this name, or alone an id that begins so; else `wanted` itself."""
+    """Return the name of the network that has this name or id, whole or as lists show it; else `wanted` itself."""
     named = [use.network_name for use in networks if use.network_name.casefold() == wanted.casefold()]
-    found = named or [use.network_name for use in networks if wanted and use.network_id.startswith(wanted)]
+    found = named or [use.network_name for use in networks if is_short_id(wanted, use.network_id)]
     return found[0] if len(found) == 1 else wanted
+
+
+def is_short_id(wanted: str, network_id: str) -> bool:
+    """Less of an id than lists show is taken for a name: a new network's must not turn out to mean another."""
+    return len(wanted) >= _SHORT_ID and network_id.startswith(wanted)
 
 
 def with_networks(networks: Sequence[NetworkReference], flags: Flags) -> tuple[NetworkReference, ...]:

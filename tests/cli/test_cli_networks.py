@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 from lib.builders import a_node, a_service, a_task
 from lib.fake_control import FakeControl, serving
+from lib.source import ROOT
 from msgspec.structs import replace
 
 from pyswarm.cli.client import node_networks
@@ -181,12 +182,12 @@ def test_update_adds_changes_and_removes_networks_by_name_or_id(pyswarm: Any, cl
         return cluster.services["s1"].spec.task_template.networks
 
     changed = NetworkReference(BACK.id, "back", ("a", "b"), {"k": "v=w"})
-    added = ("--network-add", "name=b4ck,alias=a,alias=b,driver-opt=k=v=w", "--network-add", "alpha")
-    assert after(*added) == (NetworkReference(network_name="alpha"), changed)
+    added = ("--network-add", f"name={BACK.id},alias=a,alias=b,driver-opt=k=v=w", "--network-add", "b4")
+    assert after(*added) == (NetworkReference(network_name="b4"), changed)
     assert "--network-rm lan: there is none" in pyswarm.fails("service", "update", "--network-rm", "lan", "web")
     assert "given twice" in pyswarm.fails("service", "update", "--network-add", "a", "--network-add", "name=a", "web")
     assert "ip is not for services" in pyswarm.fails("service", "update", "--network-add", "name=a,ip=10.0.0.9", "web")
-    assert after("--network-rm", BACK.id[:12], "--network-rm", "alpha") == ()
+    assert after("--network-rm", BACK.id[:12], "--network-rm", "b4") == ()
 
 
 def test_troubles_of_nodes_that_are_ready_are_told_beside_the_list(pyswarm: Any, control: FakeControl) -> None:
@@ -229,3 +230,10 @@ def test_an_external_network_that_is_missing_is_named_with_its_line(pyswarm: Any
     assert said.err.startswith('Error: <stdin>:2:12: network "edge" is declared as external, but is not there')
     assert not cluster.services
     assert deploy(pyswarm, "networks: {default: {external: true, name: back}}").status == 0
+
+
+def test_the_manual_says_that_multicast_and_broadcast_are_not_carried() -> None:
+    differences = (ROOT / "docs" / "guides" / "differences.md").read_text()
+    (row,) = [line for line in differences.splitlines() if line.startswith("| multicast and broadcast |")]
+    assert "not carried" in row
+    assert "`tasks.SERVICE`" in row, "what to use instead"
