@@ -111,7 +111,7 @@ class Releases:
             del self._owed[node_id][hold]
             if not self._owed[node_id]:
                 del self._owed[node_id]
-            hold.awaited.remove(node_id)
+            hold.awaited.discard(node_id)
             if not hold.awaited:
                 self._release(hold)
                 ended.append(hold)
@@ -119,6 +119,6 @@ class Releases:
 
     def _release(self, hold: Hold) -> None:
         for node_id, task_id in hold.tasks:
-            self._held[node_id].remove(task_id)
+            self._held[node_id].discard(task_id)
             if not self._held[node_id]:
                 del self._held[node_id]

@@ -7,7 +7,7 @@ get the same pieces, so each is encoded once. What is in a topic is network_tabl
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from itertools import islice
-from typing import Any, Final, Literal
+from typing import Any, Final
 
 from pyswarm.proto.model.network_views import (
     Endpoint,
@@ -21,8 +21,12 @@ from pyswarm.proto.model.network_views import (
 
 Entry = Endpoint | NetworkService | Peer | Share
 
-Key = tuple[Literal["endpoints", "services", "peers", "shares"], Any]
-"""The member of the news that an entry travels in, and what it is known by: a share by protocol, port and node."""
+Key = str | int | tuple[str] | tuple[str, int, int]
+"""What an entry is known by, each kind by a type of its own: an endpoint by its address, a peer by its number, a
+service by its id in a tuple, a share by protocol, port and node. So the many endpoints need no object for a key."""
+
+_MEMBERS: Final = {Endpoint: "endpoints", NetworkService: "services", Peer: "peers", Share: "shares"}
+"""The member of the news that an entry travels in."""
 
 ENTRIES_IN_A_PIECE: Final = 200
 """A millisecond to encode. Each alias counts as an entry, but one entry is never divided."""
@@ -122,7 +126,7 @@ class Topic:
                 yield self._piece(members, is_whole=is_whole)
                 members, size, is_whole = {}, 0, False
             entry = self._entries.get(key)
-            member, value = (key[0], entry) if entry is not None else _gone(key)
+            member, value = (_MEMBERS[type(entry)], entry) if entry is not None else _gone(key)
             members.setdefault(member, []).append(value)
             size += 1 + len(getattr(entry, "aliases", ()))
         yield self._piece(members, is_whole=is_whole)
@@ -136,5 +140,8 @@ class Topic:
 
 def _gone(key: Key) -> tuple[str, object]:
     """Return the member of the news that says that an entry is gone, and what it says there."""
-    member, known_by = key
-    return (member, Share(*known_by)) if member == "shares" else (f"gone_{member}", known_by)
+    if isinstance(key, str):
+        return "gone_endpoints", key
+    if isinstance(key, int):
+        return "gone_peers", key
+    return ("gone_services", key[0]) if len(key) == 1 else ("shares", Share(*key))

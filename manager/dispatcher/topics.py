@@ -74,21 +74,20 @@ class Topics:
         """Replace what a service is on its networks, by their ids."""
         for network_id, service in {**old, **new}.items():
             if network_id in self._topics:
-                self._put(network_id, ("services", service.id), new.get(network_id))
+                self._put(network_id, (service.id,), new.get(network_id))
 
     def swap(self, old: Presence | None, new: Presence | None) -> None:
         """Replace what an object brings. The new is added first, so that what both have is no news."""
         if new is not None:
             self._count(new, 1)
             for network_id, endpoint in new.endpoints.items():
-                self._put(network_id, ("endpoints", endpoint.address), endpoint)
+                self._put(network_id, endpoint.address, endpoint)
         if old is not None:
             for network_id, endpoint in old.endpoints.items():
-                key: Key = ("endpoints", endpoint.address)
                 is_kept = new is not None and new.endpoints.get(network_id) == endpoint
                 # The write that frees an address may give it to another.
-                if not is_kept and self._topics[network_id].get(key) == endpoint:
-                    self._put(network_id, key, None)
+                if not is_kept and self._topics[network_id].get(endpoint.address) == endpoint:
+                    self._put(network_id, endpoint.address, None)
             self._count(old, -1)
         for changed in (old, new):
             if changed is not None:
@@ -109,9 +108,9 @@ class Topics:
             if peer is None:
                 continue
             if not _add(self._peers[id], peer.number, more):
-                self._put(id, ("peers", peer.number), None)
+                self._put(id, peer.number, None)
             elif more > 0:
-                self._put(id, ("peers", peer.number), peer)
+                self._put(id, peer.number, peer)
         if not heard:
             del self._heard_by[node_id]
         if peer is not None:
@@ -125,7 +124,7 @@ class Topics:
             known_by = (protocol, port, presence.peer.number)
             with_ipv6 = self._serving.get((*known_by, True), 0)
             tasks = with_ipv6 + self._serving.get((*known_by, False), 0)
-            self._put(MESH, ("shares", known_by), Share(*known_by, tasks, with_ipv6 > 0) if tasks else None)
+            self._put(MESH, known_by, Share(*known_by, tasks, with_ipv6 > 0) if tasks else None)
 
     def _put(self, topic_id: str, key: Key, entry: Entry | None) -> None:
         topic = self._topics[topic_id]

@@ -1,1 +1,116 @@
 """Shapes of clusters for what nodes are told of networks."""
+
+from collections.abc import Sequence
+from functools import partial
+
+from lib.builders import a_revision
+from lib.network_news import ALL_KINDS, a_peer_node, a_service_on, an_overlay
+from lib.shapes.parts import TASKS_OF_A_NODE, Work, replicas, seen_by, shape
+from msgspec.structs import replace
+
+from pyswarm.manager.dispatcher.data_paths import knows_networks
+from pyswarm.manager.dispatcher.heard import Heard
+from pyswarm.manager.dispatcher.network_table import NetworkTable
+from pyswarm.manager.dispatcher.networks import whole_news
+from pyswarm.manager.dispatcher.node_numbers import NodeNumbers
+from pyswarm.manager.dispatcher.release import Releases
+from pyswarm.manager.dispatcher.reports import shut_all
+from pyswarm.manager.store.changes import Change, Update
+from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.proto.model.objects import Attachment, Node, Service, Task
+from pyswarm.proto.model.states import NodeState, TaskState
+
+NETWORK = an_overlay(ipv6=True)
+
+
+def _peers(tasks: int) -> list[Node]:
+    return [a_peer_node(number + 1) for number in range(max(1, tasks // TASKS_OF_A_NODE))]
+
+
+def _on_network(services: Sequence[Service], each: int, places: Sequence[Node]) -> Snapshot:
+    """Return a cluster with so many tasks of each service, and a container on each node that was connected by hand."""
+    tasks = [task for service in services for task in replicas(service, each, places)]
+    placed: list[Task] = [
+        replace(task, node_id=places[n % len(places)].id, addresses=(f"10.0.{n >> 8}.{n & 255}",))
+        for n, task in enumerate(tasks)
+    ]
+    attached = [
+        Attachment(f"a{n}", 1, network_id=NETWORK.id, node_id=node.id, address=f"10.1.{n >> 8}.{n & 255}")
+        for n, node in enumerate(places)
+    ]
+    return seen_by([NETWORK], services, map(a_revision, services), places, placed, attached)
+
+
+def _one_service(size: int) -> Snapshot:
+    return _on_network([a_service_on("web", NETWORK.id, published=80)], size, _peers(size))
+
+
+def _many_services(size: int) -> Snapshot:
+    return _on_network([a_service_on(f"s{n}", NETWORK.id, published=1 + n) for n in range(size)], 1, _peers(size))
+
+
+def _followed(seen: Snapshot, changes: Sequence[Change]) -> Work:
+    """Return the filling of a table, its following of a commit, and the telling of both to all nodes."""
+    later, events = seen.step(changes, version=seen.version + 1)
+
+    def follow() -> object:
+        table, sessions = NetworkTable(), [Heard(node.id, ALL_KINDS) for node in seen.nodes()]
+        list(table.fill(seen))
+        told = [session.catch_up(table) for session in sessions]
+        table.follow(events, later)
+        return told, [session.catch_up(table) for session in sessions]
+
+    return follow
+
+
+@shape(whole_news, "one service with many tasks")
+def _(size: int) -> Work:
+    return partial(whole_news, _one_service(size), NETWORK)
+
+
+@shape(whole_news, "many services")
+def _(size: int) -> Work:
+    return partial(whole_news, _many_services(size), NETWORK)
+
+
+@shape(NetworkTable, "all tasks of a service with a port are told to stop")
+def _(size: int) -> Work:
+    seen = _one_service(size)
+    return _followed(seen, [Update(replace(task, desired_state=TaskState.REMOVE)) for task in seen.tasks()])
+
+
+@shape(NetworkTable, "half of the nodes of many services with ports go down")
+def _(size: int) -> Work:
+    seen = _many_services(size)
+    lost = [a_peer_node(node.number, state=NodeState.DOWN) for node in seen.nodes() if node.number % 2]
+    return _followed(seen, list(map(Update, lost)))
+
+
+@shape(Releases, "many tasks wait for many nodes")
+def _(size: int) -> Work:
+    def wait() -> object:
+        releases, ids = Releases(), [f"n{number}" for number in range(size)]
+        releases.hold([(id, "task") for id in ids], ids, until=2.0)
+        for id in ids[::2]:
+            releases.opened(id, "session")
+            releases.ask(id, "session", 1)
+            releases.received(id, "session", 1)
+        return releases.expired(now=2.0)
+
+    return wait
+
+
+@shape(NodeNumbers, "as many nodes join as there are")
+def _(size: int) -> Work:
+    seen = seen_by(_peers(size * TASKS_OF_A_NODE))
+
+    def give() -> object:
+        numbers = NodeNumbers(seen)
+        return [numbers.number_for(seen, f"new{number}") for number in range(size) if knows_networks(seen)]
+
+    return give
+
+
+@shape(shut_all, "a node with many tasks withdraws")
+def _(size: int) -> Work:
+    return partial(shut_all, _on_network([a_service_on("web", NETWORK.id)], size, _peers(1)), "n1")

@@ -1,0 +1,61 @@
+"""A task is released never before the last receipt and never after its deadline."""
+
+from hypothesis import given
+from hypothesis import strategies as st
+
+from pyswarm.manager.dispatcher.release import Releases
+
+NODES = ("a", "b", "c")
+TASK = ("a", "t")
+
+
+def with_sessions() -> Releases:
+    releases = Releases()
+    for node in NODES:
+        releases.opened(node, "s1")
+    return releases
+
+
+@given(st.lists(st.tuples(st.sampled_from(NODES), st.integers(0, 6))))
+def test_a_task_is_released_with_the_last_receipt_for_what_told_of_its_leaving(receipts: list[tuple[str, int]]):
+    releases = with_sessions()
+    hold = releases.hold([TASK], NODES, until=2.0)
+    assert all(releases.ask(node, "s1", 4) for node in NODES)
+    assert not releases.ask("a", "s1", 5)
+    heard: set[str] = set()
+    for node, sequence in receipts:
+        was_held = heard != set(NODES)
+        heard |= {node} if sequence >= 4 else set()
+        is_held = heard != set(NODES)
+        assert releases.received(node, "s1", sequence) == ([hold] if was_held and not is_held else [])
+        assert bool(releases.held_on("a")) is is_held
+    assert releases.expired(now=1.9) == []
+    assert releases.expired(now=2.0) == ([hold] if heard != set(NODES) else [])
+    assert (releases.held_on("a"), releases.next_deadline()) == ((), None)
+
+
+def test_a_receipt_counts_only_for_a_message_that_its_session_has_sent():
+    releases = with_sessions()
+    hold = releases.hold([TASK], ["b"], until=2.0)
+    assert releases.received("b", "s1", 99) == []
+    releases.ask("b", "s1", 7)
+    releases.opened("b", "s2")
+    assert releases.received("b", "s1", 7) == releases.closed("b", "s1") == releases.received("b", "s2", 7) == []
+    assert releases.ask("b", "s2", 1)
+    assert releases.received("b", "s2", 1) == [hold]
+
+
+def test_a_task_that_waits_already_keeps_its_deadline():
+    releases = with_sessions()
+    releases.hold([TASK], NODES, until=2.0)
+    releases.hold([TASK], NODES, until=3.0)
+    releases.expired(now=2.0)
+    assert not releases.held_on("a")
+
+
+def test_nobody_waits_for_a_node_without_a_session_or_for_one_that_was_removed():
+    releases = with_sessions()
+    releases.closed("b", "s1")
+    assert releases.hold([TASK], ["b"], until=2.0) is None
+    hold = releases.hold([TASK], ["b", "c"], until=2.0)
+    assert releases.forget("c") == [hold]
