@@ -8,6 +8,8 @@ from collections.abc import Iterator
 from operator import attrgetter
 from typing import Final
 
+from msgspec import Struct
+
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.tasks.placement import is_lost
 from pyswarm.proto.codec.placeholders import filled_in
@@ -18,6 +20,26 @@ from pyswarm.proto.model.states import TaskState
 
 NAME_MAX: Final = 253
 """Characters of a host's name (RFC 1035). What a node calls itself is handed to all its peers."""
+
+
+class TaskEndpoint(Struct, frozen=True, gc=False):
+    """An `Endpoint` as the leader keeps it for each task: of parts that the store has anyway, so without its name."""
+
+    address: str
+    node_number: int
+    task_id: str
+    service_name: str
+    slot: int | str
+    """For a task of a global service, the id of its node."""
+    aliases: tuple[str, ...]
+    service_id: str
+    is_serving: bool
+
+    def as_told(self) -> Endpoint:
+        name = _container_name(self.service_name, self.slot, self.task_id)
+        return Endpoint(
+            self.address, self.node_number, self.task_id, name, self.aliases, self.service_id, self.is_serving
+        )
 
 
 def whole_news(seen: Snapshot, network: Network) -> NetworkNews:
@@ -42,7 +64,7 @@ def _tasks_on(seen: Snapshot, network_id: str) -> Iterator[tuple[Endpoint, Peer]
             if revision is None or node is None or not is_placed(task) or (peer := reached_as(node)) is None:
                 continue
             if (endpoint := endpoints_of(task, revision, node).get(network_id)) is not None:
-                yield endpoint, peer
+                yield endpoint.as_told(), peer
 
 
 def _attachments_on(seen: Snapshot, network_id: str) -> Iterator[tuple[Endpoint, Peer]]:
@@ -98,17 +120,20 @@ def addresses_of(task: Task, revision: Revision) -> dict[str, str]:
     return {reference.network_id: address for reference, address in zip(references, task.addresses, strict=False)}
 
 
-def endpoints_of(task: Task, revision: Revision, node: Node) -> dict[str, Endpoint]:
+def endpoints_of(task: Task, revision: Revision, node: Node) -> dict[str, TaskEndpoint]:
     """Return the endpoints of a task that is placed, by the id of their network."""
-    name = f"{revision.service_name}.{task.slot or task.node_id}.{task.id}"
-    aliases, serves = _host_names(task, revision, node, name), is_serving(task)
+    slot, aliases, serves = task.slot or task.node_id, _host_names(task, revision, node), is_serving(task)
     return {
-        network_id: Endpoint(address, node.number, task.id, name, aliases, task.service_id, serves)
-        for network_id, address in addresses_of(task, revision).items()
+        id: TaskEndpoint(address, node.number, task.id, revision.service_name, slot, aliases, task.service_id, serves)
+        for id, address in addresses_of(task, revision).items()
     }
 
 
-def _host_names(task: Task, revision: Revision, node: Node, name: str) -> tuple[str, ...]:
+def _container_name(service_name: str, slot: int | str, task_id: str) -> str:
+    return f"{service_name}.{slot}.{task_id}"
+
+
+def _host_names(task: Task, revision: Revision, node: Node) -> tuple[str, ...]:
     """Return the host name that the spec gives the container, as its node fills it in."""
     hostname = revision.task_template.container_spec.hostname
     if not hostname:
@@ -121,7 +146,7 @@ def _host_names(task: Task, revision: Revision, node: Node, name: str) -> tuple[
         ".Node.Platform.OS": node.description.platform.os,
         ".Node.Platform.Architecture": node.description.platform.architecture,
         ".Task.ID": task.id,
-        ".Task.Name": name,
+        ".Task.Name": _container_name(revision.service_name, task.slot or task.node_id, task.id),
         ".Task.Slot": str(task.slot),
     }
     hostname = filled_in(hostname, values)

@@ -12,6 +12,7 @@ from msgspec.structs import replace
 
 from pyswarm.manager.dispatcher.mesh import Port, cluster_spec, has_mesh, ingress_ports, is_entry, is_published_for_ipv6
 from pyswarm.manager.dispatcher.networks import (
+    TaskEndpoint,
     addresses_of,
     attached_endpoint,
     endpoints_of,
@@ -38,7 +39,7 @@ class Presence(Struct, frozen=True):
     node_id: str
     topics: tuple[str, ...]
     peer: Peer | None = None
-    endpoints: Mapping[str, Endpoint] = {}
+    endpoints: Mapping[str, TaskEndpoint | Endpoint] = {}
     served: tuple[Port, ...] = ()
     has_ipv6: bool = False
 

@@ -6,9 +6,11 @@ get the same pieces, so each is encoded once. What is in a topic is network_tabl
 
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
+from functools import partial
 from itertools import islice
 from typing import Any, Final
 
+from pyswarm.manager.dispatcher.networks import TaskEndpoint
 from pyswarm.proto.model.network_views import (
     Endpoint,
     MeshNews,
@@ -19,13 +21,19 @@ from pyswarm.proto.model.network_views import (
     Share,
 )
 
-Entry = Endpoint | NetworkService | Peer | Share
+Entry = TaskEndpoint | Endpoint | NetworkService | Peer | Share
 
 Key = str | int | tuple[str] | tuple[str, int, int]
 """What an entry is known by, each kind by a type of its own: an endpoint by its address, a peer by its number, a
 service by its id in a tuple, a share by protocol, port and node. So the many endpoints need no object for a key."""
 
-_MEMBERS: Final = {Endpoint: "endpoints", NetworkService: "services", Peer: "peers", Share: "shares"}
+_MEMBERS: Final = {
+    TaskEndpoint: "endpoints",
+    Endpoint: "endpoints",
+    NetworkService: "services",
+    Peer: "peers",
+    Share: "shares",
+}
 """The member of the news that an entry travels in."""
 
 ENTRIES_IN_A_PIECE: Final = 200
@@ -43,14 +51,15 @@ class Piece:
 
     __slots__ = ("_encoded", "news")
 
-    def __init__(self, news: NetworkNews | MeshNews) -> None:
+    def __init__(self, news: Callable[[], NetworkNews | MeshNews]) -> None:
+        """`news` makes them when they are needed: they take more memory than what they are made of, or encoded to."""
         self.news = news
         self._encoded: bytes | None = None
 
     def encoded(self, encode: Callable[[NetworkNews | MeshNews], bytes]) -> bytes:
         """Return what `encode` makes of the news; it is asked once."""
         if self._encoded is None:
-            self._encoded = encode(self.news)
+            self._encoded = encode(self.news())
         return self._encoded
 
 
@@ -70,6 +79,7 @@ class Topic:
         self._differences: dict[int, tuple[Piece, ...]] = {}
         """What leads to the present version, by the version that it leads from."""
         self._whole: tuple[int, tuple[Piece, ...]] | None = None
+        self._was_whole_asked_for = False
 
     def get(self, key: Key) -> Entry | None:
         return self._entries.get(key)
@@ -103,8 +113,15 @@ class Topic:
         """Return the news for a node that knows nothing of the topic. They are to be taken in one step."""
         if self._whole is None:
             self._whole = (self.version, tuple(self._pieces(self._entries, is_whole=True)))
+        self._was_whole_asked_for = True
         version, pieces = self._whole
         return pieces + self.since(version)
+
+    def forget_unasked(self) -> None:
+        """Let go of the whole, unless it was asked for since the last call."""
+        if not self._was_whole_asked_for:
+            self._whole = None
+        self._was_whole_asked_for = False
 
     def since(self, version: int) -> tuple[Piece, ...]:
         """Return the news for a node that knows the topic as it was at `version`."""
@@ -132,10 +149,19 @@ class Topic:
         yield self._piece(members, is_whole=is_whole)
 
     def _piece(self, members: dict[str, list[Any]], *, is_whole: bool) -> Piece:
-        told = {member: tuple(values) for member, values in members.items()}
-        if self.settings is None:
-            return Piece(MeshNews(is_whole, **told))
-        return Piece(NetworkNews(self.id, self.settings if is_whole else None, **told))
+        return Piece(partial(_news, self.id, self.settings, members, is_whole=is_whole))
+
+
+def _news(
+    id: str, settings: NetworkSettings | None, members: dict[str, list[Any]], *, is_whole: bool
+) -> NetworkNews | MeshNews:
+    told: dict[str, Any] = {
+        member: tuple([value.as_told() if isinstance(value, TaskEndpoint) else value for value in values])
+        for member, values in members.items()
+    }
+    if settings is None:
+        return MeshNews(is_whole, **told)
+    return NetworkNews(id, settings if is_whole else None, **told)
 
 
 def _gone(key: Key) -> tuple[str, object]:

@@ -48,6 +48,11 @@ class Topics:
         woken, self._woken = self._woken, set()
         return woken
 
+    def forget_unasked(self) -> None:
+        """Let go of the wholes that nobody has asked for since the last call."""
+        for topic in self._topics.values():
+            topic.forget_unasked()
+
     # -- changing
 
     def open(self, network_id: str, settings: NetworkSettings) -> None:

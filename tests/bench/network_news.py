@@ -8,9 +8,9 @@ for. There are no connections: each message is encoded, and dropped. So gRPC's w
 the last line says how many messages there are, and `tests/bench/scale.py --networks` has the real protocol.
 
 Memory is what Python has allocated more for a cluster whose tasks are on networks than for one whose tasks are not: in
-the store, in the dispatcher's table, and for the whole views that it keeps encoded. Processor time is counted while
-tasks are told to stop, end, are placed and run, on a virtual clock and with the writes to the store included;
-heartbeats are left out. The last line is one JSON object.
+the store and in the dispatcher's table; and at the peak, just after all sessions were opened, also for the whole views
+that it keeps encoded. Processor time is counted while tasks are told to stop, end, are placed and run, on a virtual
+clock and with the writes to the store included; heartbeats are left out. The last line is one JSON object.
 """
 
 import argparse
@@ -34,6 +34,7 @@ from lib.scale.lines import Leader, Line, leader_of, time_passes
 from lib.sim.virtual_time import VirtualLoop
 from msgspec.structs import replace
 
+from pyswarm.manager.dispatcher.serving.network_watch import WHOLE_KEPT_SECONDS
 from pyswarm.manager.store.collector import set_up_collector
 from pyswarm.manager.store.formats import FORMAT
 from pyswarm.proto.entropy import SYSTEM_ENTROPY
@@ -99,8 +100,8 @@ def objects_of(size: Size, *, has_networks: bool) -> Iterator[Object]:
             yield replace(task, addresses=(f"10.{number % 256}.{n >> 8}.{n & 255}",) if has_networks else ())
 
 
-async def allocated_mb(size: Size, *, has_networks: bool) -> float:
-    """Return what a leader holds once all its nodes know everything."""
+async def allocated_mb(size: Size, *, has_networks: bool) -> tuple[float, float]:
+    """Return what a leader holds when all its nodes have just been told everything, and a while later."""
     gc.collect()
     tracemalloc.start()
     try:
@@ -108,7 +109,10 @@ async def allocated_mb(size: Size, *, has_networks: bool) -> float:
             await leader.lead()
             await Agents(leader).open()
             gc.collect()
-            return tracemalloc.get_traced_memory()[0] / 1e6
+            peak = tracemalloc.get_traced_memory()[0]
+            await time_passes(2 * WHOLE_KEPT_SECONDS)
+            gc.collect()
+            return peak / 1e6, tracemalloc.get_traced_memory()[0] / 1e6
     finally:
         tracemalloc.stop()
 
@@ -148,14 +152,24 @@ async def telling(size: Size) -> dict[str, float]:
 
 
 async def measure(size: Size) -> dict[str, float]:
-    memory = await allocated_mb(size, has_networks=True) - await allocated_mb(size, has_networks=False)
+    without = await allocated_mb(size, has_networks=False)
+    peak, memory = (
+        more - less for more, less in zip(await allocated_mb(size, has_networks=True), without, strict=True)
+    )
     told = await telling(size)
-    print(f"N9: {size.endpoints:,} endpoints cost a leader {memory:.1f} MB (aim for 100,000: {AIM_MB})")
+    print(
+        f"N9: {size.endpoints:,} endpoints take {memory:.1f} MB, {peak:.1f} at the peak (aim for 100,000: {AIM_MB})"
+    )
     print(
         f"N10: {size.changes_per_second:g} changes a second among {size.agents:,} nodes are {told['messages_per_s']} "
         f"messages a second and {told['core']:.1%} of a core (aim: {AIM_CORE:.0%})"
     )
-    sizes = {"n9_endpoints": size.endpoints, "n9_manager_mb": round(memory, 1), "n10_agents": size.agents}
+    sizes = {
+        "n9_endpoints": size.endpoints,
+        "n9_manager_mb": round(memory, 1),
+        "n9_peak_mb": round(peak, 1),
+        "n10_agents": size.agents,
+    }
     return sizes | {f"n10_{name}": value for name, value in told.items()}
 
 

@@ -71,7 +71,7 @@ def a_service_on(
 
 def news_of(untold: Untold, *, is_complete: bool = False) -> News:
     """Return what a node makes of what it is told."""
-    told = [piece.news for piece in untold.pieces]
+    told = [piece.news() for piece in untold.pieces]
     return News(
         is_complete,
         untold.place,

@@ -88,8 +88,8 @@ class DispatcherEdge:
                 group.create_task(self.reports.run(), name="report-writer")
                 group.create_task(self._route(), name="assignment-router")
                 group.create_task(self._tell_all(), name="news")
+                group.create_task(self.networks.run(), name="network-watch")
         finally:
-            self.networks.close()
             try:
                 async for node_id in in_turns(tuple(self._hearers), at_once=SESSIONS_ENDED_IN_A_TURN):
                     self.nodes.end(node_id)

@@ -19,6 +19,10 @@ from pyswarm.proto.silence import RELEASE_SECONDS
 OBJECTS_IN_A_TURN = 500
 """Objects taken into a new table before others get their turn: some milliseconds."""
 
+WHOLE_KEPT_SECONDS = 30.0
+"""A whole view stays encoded at least so long after a node has needed it: after a change of leader all nodes do, one
+after the other."""
+
 
 class Cause(IntEnum):
     """Why a session is to look again at what its node must hold. Each includes those before it."""
@@ -40,6 +44,15 @@ class NetworkWatch:
         self._timer: asyncio.TimerHandle | None = None
         self._ends: dict[Hold, asyncio.Event] = {}
         self._moved_on = asyncio.Event()
+
+    async def run(self) -> None:
+        """Let go of what is no longer asked for, until cancelled."""
+        try:
+            while True:
+                await asyncio.sleep(WHOLE_KEPT_SECONDS)
+                self.table.topics.forget_unasked()
+        finally:
+            self._cancel_timer()
 
     async def begin(self, seen: Snapshot) -> None:
         """Take in all there is; sessions go on with what there was until that is done.
@@ -92,8 +105,7 @@ class NetworkWatch:
             if hold in self._ends:
                 self._ends.pop(hold).set()
 
-    def close(self) -> None:
-        """This manager leads no longer."""
+    def _cancel_timer(self) -> None:
         if self._timer is not None:
             self._timer.cancel()
 
@@ -118,7 +130,7 @@ class NetworkWatch:
         return hold
 
     def _set_timer(self) -> None:
-        self.close()
+        self._cancel_timer()
         deadline = self.releases.next_deadline()
         self._timer = None if deadline is None else asyncio.get_running_loop().call_at(deadline, self._expire, deadline)
 

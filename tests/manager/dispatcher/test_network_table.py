@@ -135,7 +135,7 @@ def test_who_is_a_peer_follows_from_what_the_managers_store_of_nodes_and_from_no
     cluster.tell("n1")
     cluster.write(a_peer_node(2, state=NodeState.DOWN))
     (piece,) = cluster.tell("n1").pieces
-    assert (piece.news.gone_peers, piece.news.gone_endpoints) == ((2,), ("10.0.0.3",))
+    assert (piece.news().gone_peers, piece.news().gone_endpoints) == ((2,), ("10.0.0.3",))
     cluster.write(a_peer_node(2))
     assert set(cluster.known_to("n1").peers) == {2}
 
@@ -162,6 +162,18 @@ def test_nodes_that_are_equally_far_behind_are_told_the_same_pieces():
     assert (one.encoded(lambda _: b"once"), other.encoded(lambda _: b"twice")) == (b"once", b"once")
 
 
+def test_a_whole_is_kept_for_as_long_as_nodes_ask_for_it():
+    cluster = Cluster(WEB, T1)
+    (network,) = cluster.table.topics.heard_by("n1")
+    first = network.whole()
+    for _ in range(2):
+        cluster.table.topics.forget_unasked()
+        assert network.whole() == first
+    for _ in range(2):
+        cluster.table.topics.forget_unasked()
+    assert network.whole() != first
+
+
 def test_steps_of_a_start_and_tasks_without_networks_wake_nobody():
     plain = a_service_on("plain", ports=(a_port(),))
     cluster = Cluster(WEB, plain, T1, in_state(T2, TaskState.ASSIGNED))
@@ -174,7 +186,7 @@ def test_steps_of_a_start_and_tasks_without_networks_wake_nobody():
 def test_an_agent_is_told_only_of_kinds_that_it_names():
     cluster = Cluster(WEB, FRONT, T1, T2)
     assert not cluster.tell("n1", ("task", "payload"))
-    assert [piece.news.id for piece in cluster.tell("n2", ("place", "network")).pieces] == ["net"]
+    assert [piece.news().id for piece in cluster.tell("n2", ("place", "network")).pieces] == ["net"]
 
 
 def test_nothing_is_told_of_the_mesh_while_no_port_is_published():
