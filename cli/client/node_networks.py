@@ -16,8 +16,9 @@ from pyswarm.cli.client.local_socket import is_served
 from pyswarm.cli.client.runtime import CALL_TIMEOUT_SECONDS, runtime_channel
 from pyswarm.cli.settings import Settings
 from pyswarm.cli.view.container_json import own_address
+from pyswarm.proto.codec.name_servers import OWN_RESOLVER
 from pyswarm.proto.errors import OutcomeUnknown
-from pyswarm.proto.model.networks import HOST
+from pyswarm.proto.model.networks import BRIDGE, HOST, NONE
 from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.proto.v1 import runtime_pb2_grpc
 
@@ -27,13 +28,13 @@ _LOOK_SECONDS = 0.02
 
 
 class LiveContainer(Struct, frozen=True):
-    """`address` is the one that its host name means."""
+    """`address` is the one that its host name means; `built_in` is its network, unless it began on stored ones."""
 
     id: str
     name: str
     pid: int
     address: str
-    is_on_host: bool
+    built_in: str
 
 
 async def live_containers(settings: Settings) -> Sequence[LiveContainer]:
@@ -49,11 +50,19 @@ async def live_containers(settings: Settings) -> Sequence[LiveContainer]:
             each.config.labels.get(TASK_NAME_LABEL, each.id),
             each.pid,
             own_address(each.config),
-            each.config.network_namespace == HOST,
+            _built_in_of(each.config),
         )
         for each in answer.containers
         if each.state != pb.STOPPED
     ]
+
+
+def _built_in_of(config: pb.ContainerConfig) -> str:
+    if config.network_namespace == HOST:
+        return HOST
+    if OWN_RESOLVER in config.dns_servers:
+        return ""
+    return BRIDGE if own_address(config) else NONE
 
 
 async def until_link(container: LiveContainer, address: str, *, is_there: bool) -> None:
@@ -61,7 +70,7 @@ async def until_link(container: LiveContainer, address: str, *, is_there: bool) 
     try:
         async with asyncio.timeout(LINK_SECONDS):
             # The kernel tells of new addresses only within the container's namespace, which a client does not enter.
-            while has_address(container.pid, address) not in (is_there, None):  # noqa: ASYNC110
+            while (own := addresses_of(container.pid)) is not None and (address in own) != is_there:  # noqa: ASYNC110
                 await asyncio.sleep(_LOOK_SECONDS)
     except TimeoutError as error:
         state = "does not have" if is_there else "still has"
@@ -71,11 +80,11 @@ async def until_link(container: LiveContainer, address: str, *, is_there: bool) 
         ) from error
 
 
-def has_address(pid: int, address: str) -> bool | None:
-    """Return whether the network namespace of a process has an IPv4 address; None if there is no such process."""
+def addresses_of(pid: int) -> set[str] | None:
+    """Return the IPv4 addresses in the network namespace of a process; None if there is no such process."""
     try:
         lines = Path(f"/proc/{pid}/net/fib_trie").read_text().splitlines()
     except (FileNotFoundError, ProcessLookupError):
         return None
     # A leaf of the kernel's routing tree is a line with its address, and below it one for each route.
-    return any(leaf.split()[-1:] == [address] and "host LOCAL" in route for leaf, route in pairwise(lines))
+    return {leaf.split()[-1] for leaf, route in pairwise(lines) if "|--" in leaf and "/32 host LOCAL" in route}

@@ -10,7 +10,7 @@ from pyswarm.cli.client.control import connect
 from pyswarm.cli.client.networks import NetworksClient
 from pyswarm.cli.client.run import run
 from pyswarm.cli.client.runtime import connect_runtime
-from pyswarm.cli.commands.network_inspect import described_network
+from pyswarm.cli.commands.network_inspect import described_network, with_its_networks
 from pyswarm.cli.commands.shared import each_of, echo_each_failure, echo_objects, object_format_option
 from pyswarm.cli.noun import Command
 from pyswarm.cli.records import TaskList
@@ -28,7 +28,7 @@ Json = Mapping[str, Any]
 
 async def _container(settings: Settings, name: str) -> Json:
     async with connect_containers(settings) as client:
-        return await client.inspect(name)
+        return await with_its_networks(settings, await client.inspect(name))
 
 
 async def _image(settings: Settings, name: str) -> Json:

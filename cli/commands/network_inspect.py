@@ -1,19 +1,25 @@
 """`pyswarm network inspect`: what the managers know of a network, and which containers of this node are on it."""
 
+import asyncio
 from collections.abc import Collection, Sequence
 
 import click
 
 from pyswarm.cli.client.control import connect
 from pyswarm.cli.client.networks import connect_networks, is_in_a_cluster, no_such_network
-from pyswarm.cli.client.node_networks import LiveContainer, live_containers
+from pyswarm.cli.client.node_networks import addresses_of, live_containers
 from pyswarm.cli.client.run import run
-from pyswarm.cli.commands.shared import each_of, echo_each_failure, echo_objects, object_format_option
+from pyswarm.cli.commands.shared import each_of, echo_each_failure, echo_objects, object_format_option, warn_of
 from pyswarm.cli.noun import Command
 from pyswarm.cli.settings import Settings, pass_settings
-from pyswarm.cli.view.networks import PREDEFINED, Json, network_json
+from pyswarm.cli.view.networks import PREDEFINED, Json, membership_json, memberships_json, network_json
+from pyswarm.proto.errors import SwarmError
 from pyswarm.proto.model.network_views import Endpoint, NetworkNews
-from pyswarm.proto.model.networks import BRIDGE, BUILT_IN, HOST, NONE
+from pyswarm.proto.model.networks import BRIDGE, BUILT_IN, HOST
+from pyswarm.proto.model.objects import Network
+
+MANAGERS_SECONDS = 3.0
+_LOOPBACK = "127.0.0.1"
 
 
 @click.command(cls=Command, help="Print everything about networks, with this node's containers on them, as JSON.")
@@ -50,21 +56,30 @@ async def _own_containers(settings: Settings, view: NetworkNews) -> Collection[s
 
 
 async def _built_in(settings: Settings, name: str) -> Json:
-    containers = [] if settings.host else [c for c in await live_containers(settings) if _built_in_of(c) == name]
-    if name == BRIDGE and containers:
-        # Those on stored networks have an address as well.
-        async with connect_networks(settings, from_any_node=True) as client:
-            views = (await client.networks(with_views=True)).views
-        elsewhere = {endpoint.container_id for view in views for endpoint in view.endpoints if endpoint.service_id}
-        containers = [container for container in containers if container.id not in elsewhere]
+    containers = [] if settings.host else [c for c in await live_containers(settings) if c.built_in == name]
     endpoints = tuple(Endpoint(c.address if name == BRIDGE else "", container_id=c.id, name=c.name) for c in containers)
     return network_json(PREDEFINED[name], NetworkNews(endpoints=endpoints), here={c.id for c in containers})
 
 
-def _built_in_of(container: LiveContainer) -> str:
-    """Return the built-in network that a container is on, unless it is on stored ones."""
-    return HOST if container.is_on_host else BRIDGE if _is_linked(container.address) else NONE
+async def with_its_networks(settings: Settings, described: Json) -> Json:
+    """Return what `container inspect` has found, with the networks that the container has addresses on."""
+    container = next((each for each in await live_containers(settings) if each.id == described["Id"]), None)
+    found: Json = {}
+    if container is not None:
+        if container.built_in:
+            address = container.address if container.built_in == BRIDGE else ""
+            found[container.built_in] = membership_json(PREDEFINED[container.built_in], address)
+        own = set() if container.built_in == HOST else (addresses_of(container.pid) or set()) - {_LOOPBACK}
+        if own - {container.address if container.built_in else ""}:
+            found |= memberships_json(await _stored_networks(settings), own)
+    return {**described, "NetworkSettings": {**described["NetworkSettings"], "Networks": found}}
 
 
-def _is_linked(address: str) -> bool:
-    return bool(address) and not address.startswith("127.")
+async def _stored_networks(settings: Settings) -> Sequence[Network]:
+    """A container can be looked at while no manager answers: only the names of its networks are missing then."""
+    try:
+        async with asyncio.timeout(MANAGERS_SECONDS), connect_networks(settings, from_any_node=True) as client:
+            return (await client.networks()).networks
+    except (TimeoutError, SwarmError):
+        warn_of(["no manager tells which networks there are, so the container's are left out"])
+        return ()

@@ -3,6 +3,7 @@
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from datetime import UTC, datetime
+from ipaddress import IPv4Address, IPv4Network
 from typing import Any, Final
 
 from pyswarm.cli.view.facts import rfc3339
@@ -124,6 +125,28 @@ def stored_network_json(network: Network) -> Json:
         },
         "DriverState": driver,
         "IPAMOptions": {"Driver": {"Name": "default"}, "Configs": [_subnet(subnet) for subnet in network.subnets]},
+    }
+
+
+def memberships_json(networks: Iterable[Network], addresses: Collection[str]) -> Json:
+    """Return by name the networks that a container's addresses lie in: no two stored subnets overlap."""
+    own = [IPv4Address(address) for address in addresses]
+    subnets = [(n, IPv4Network(n.subnets[0].subnet)) for n in networks if n.subnets and not n.spec.config_only]
+    return {n.spec.name: membership_json(n, str(a)) for n, subnet in subnets for a in own if a in subnet}
+
+
+def membership_json(network: Network, address: str) -> Json:
+    """Return an entry of a container's `NetworkSettings.Networks`."""
+    (_, _, length), (twin, _, length6) = (each.partition("/") for each in (*with_prefix(address, network), "")[:2])
+    gateway, gateway6 = (*(subnet.gateway for subnet in network.subnets), "", "")[:2]
+    return {
+        "NetworkID": network.id,
+        "Gateway": gateway,
+        "IPAddress": address,
+        "IPPrefixLen": int(length or 0),
+        "IPv6Gateway": gateway6,
+        "GlobalIPv6Address": twin,
+        "GlobalIPv6PrefixLen": int(length6 or 0),
     }
 
 

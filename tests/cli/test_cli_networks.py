@@ -12,6 +12,10 @@ from lib.source import ROOT
 from msgspec.structs import replace
 
 from pyswarm.cli.client import node_networks
+from pyswarm.cli.client.run import run
+from pyswarm.cli.commands import network_inspect
+from pyswarm.cli.settings import Settings
+from pyswarm.proto.codec.name_servers import OWN_RESOLVER
 from pyswarm.proto.model.network_views import Endpoint, NetworkNews, NetworkService, Peer
 from pyswarm.proto.model.networks import NetworkReference, NetworkSpec, NetworkTrouble, Subnet, VirtualAddress
 from pyswarm.proto.model.objects import Network, Revision
@@ -45,7 +49,7 @@ class Runtime(runtime_pb2_grpc.RuntimeServicer):
         def one(id: str, address: str, namespace: str = "/ns", pid: int = 0, state: Any = pb.CONTAINER_RUNNING) -> Any:
             config = pb.ContainerConfig(
                 hostname="h", extra_hosts=[f"h:{address}"] * bool(address), network_namespace=namespace,
-                labels={"pyswarm.task.name": f"web.1.{id}"},
+                dns_servers=[OWN_RESOLVER] * address.startswith("10."), labels={"pyswarm.task.name": f"web.1.{id}"},
             )  # fmt: skip
             return pb.Container(id=id, config=config, state=state, pid=pid)
 
@@ -149,6 +153,22 @@ def test_connect_waits_until_the_container_has_its_address(
     monkeypatch.setattr(node_networks, "LINK_SECONDS", 0.05)
     pyswarm.ok("network", "connect", "--ip", "127.0.0.1", "back", "own")
     assert "does not have 192.0.2.99" in pyswarm.fails("network", "connect", "--ip", "192.0.2.99", "back", "own")
+
+
+def test_a_container_is_on_the_networks_that_its_addresses_lie_in(
+    pyswarm: Any, cluster: FakeControl, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(network_inspect, "addresses_of", lambda _: {"127.0.0.1", "172.30.0.2", "10.0.16.2"})
+
+    def of(id: str) -> dict[str, tuple[str, int, str]]:
+        found = run(network_inspect.with_its_networks(Settings(pyswarm.paths), {"Id": id, "NetworkSettings": {}}))
+        networks = found["NetworkSettings"]["Networks"]
+        return {name: (on["IPAddress"], on["IPPrefixLen"], on["GlobalIPv6Address"]) for name, on in networks.items()}
+
+    back, bridge = {"back": ("10.0.16.2", 20, "fd00:1::2")}, {"bridge": ("172.30.0.2", 0, "")}
+    assert [of(id) for id in ("t1", "plain", "own", "old")] == [back, bridge | back, {"host": ("", 0, "")}, {}]
+    pyswarm.paths.manager_socket.unlink()
+    assert of("plain") == bridge
 
 
 def on_back(cluster: FakeControl) -> None:
