@@ -78,11 +78,13 @@ class NamesNode:
             supervisor.send_signal(number)
             supervisor.communicate(timeout=PATIENCE_SECONDS)
 
-    def status(self) -> dict[str, Any]:
+    def request(self, op: str, **arguments: object) -> dict[str, Any]:
+        """Return pyswarmd's last word."""
         with socket.socket(socket.AF_UNIX) as caller:
             caller.connect(str(self.paths.supervisor_socket))
-            caller.sendall(b'{"op": "status"}\n')
-            answer: dict[str, Any] = json.loads(caller.recv(65536))
+            caller.sendall(json.dumps({"op": op, **arguments}).encode() + b"\n")
+            with caller.makefile("rb") as said:
+                answer: dict[str, Any] = json.loads(said.readlines()[-1])
         return answer
 
     def server(self) -> Process | None:

@@ -7,19 +7,17 @@ has no network any more. The way to it, and the namespace that it listens in, ar
 import asyncio
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing
-from ipaddress import IPv4Address, ip_address
+from ipaddress import ip_address
 from pathlib import Path
 
 from pyswarm.proto.codec.name_servers import OWN_RESOLVER, is_on_loopback
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument
 from pyswarm.proto.paths import NodePaths
-from pyswarm.worker.names import entries, rules
+from pyswarm.worker.names import entries, rules, tables
 from pyswarm.worker.names.demand import Demand
 from pyswarm.worker.names.names_file import Writer, admitted_in
 from pyswarm.worker.names.records import Admitted, Dismissed, Record
 from pyswarm.worker.network import namespaces
-from pyswarm.worker.network.nft import PacketFilter
 from pyswarm.worker.network.views import Changes, Views
 
 
@@ -112,25 +110,24 @@ class Names:
         before = self._admitted.get(admitted.container_id)
         kept = before.redirects if before is not None else ()
         admitted = admitted._replace(redirects=kept if redirects is None else redirects)
-        address = IPv4Address(admitted.address)
-        table = rules.rewriting(address, [IPv4Address(each) for each in admitted.redirects])
-        # Written first, so that whoever has rules is known. Removing costs the kernel far more than adding does.
+        redirected = admitted.redirects
+        is_unchanged = before is not None and (before.address, *kept) == (admitted.address, *redirected)
+        tables.lead_questions(Path(admitted.namespace), admitted.address, redirected, is_unchanged=is_unchanged)
         self._admitted[admitted.container_id] = admitted
         self._write([admitted])
-        _run_in(Path(admitted.namespace), table if before is None else rules.REMOVAL + table)
         self._limit_floods()
 
     def _limit_floods(self) -> None:
         overlay = self._paths.overlay_namespace
         if (inode := overlay.stat().st_ino) != self._limited:
-            _run_in(overlay, rules.REMOVAL + rules.limiting())
+            tables.run_in(overlay, rules.limiting())
             self._limited = inode
 
     def _dismiss(self, container_id: str) -> None:
         if (admitted := self._admitted.get(container_id)) is None:
             return
         if admitted.redirects and namespaces.is_pinned(Path(admitted.namespace)):
-            _run_in(Path(admitted.namespace), rules.REMOVAL)
+            tables.run_in(Path(admitted.namespace), rules.REMOVAL)
         del self._admitted[container_id]
         self._write([Dismissed(container_id)])
 
@@ -160,11 +157,3 @@ def _checked(address: str) -> str:
 def _can_be_redirected(server: str) -> bool:
     """A server on the container's loopback is its own, and the way to ours is IPv4."""
     return ":" not in server and not is_on_loopback(server)
-
-
-def _run_in(namespace: Path, script: str) -> None:
-    def run() -> None:
-        with closing(PacketFilter()) as packet_filter:
-            packet_filter.run(script)
-
-    namespaces.within(namespace, run)

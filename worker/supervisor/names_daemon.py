@@ -55,8 +55,11 @@ class NamesDaemon(Daemon):
         """pyswarmd ends. Without its pid file the server is replaced by the next one, which may be of a new release."""
         async with self._one_at_a_time:
             await self.let_go()
-            if self._sockets is not None and self.process is None:
-                self._spawn()  # it has just ended, and nobody else would hold the sockets
+            try:
+                if self._sockets is not None and self._found() is None:
+                    self._spawn()  # it has just ended, and nobody else would hold the sockets
+            except OSError as error:
+                log.error("containers have no name server", reason=error)
             self.pid_file.unlink(missing_ok=True)
             self._close()
 

@@ -17,9 +17,13 @@ from lib.names_node import CONTAINERS, NamesNode, until
 
 from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.model.network_views import Endpoint, NetworkNews, NetworkService, NetworkSettings
+from pyswarm.proto.node_record import NodeRecord
+from pyswarm.proto.paths import NodePaths
 from pyswarm.worker.names.names import Names
 from pyswarm.worker.network import namespaces
 from pyswarm.worker.network.views import News, Views, after
+from pyswarm.worker.supervisor import node_file
+from pyswarm.worker.supervisor.names_daemon import NamesDaemon
 
 pytestmark = pytest.mark.kernel
 
@@ -177,6 +181,21 @@ async def test_a_container_that_began_without_a_network_is_answered_by_whom_it_a
     assert said_in(container, "nft", "list", "ruleset") == ""
 
 
+async def test_rules_stay_as_they_are_until_the_container_asks_from_another_address(
+    node: NamesNode, names: Names
+) -> None:
+    container, listing = node.containers["a"], ("nft", "--handle", "list", "ruleset")
+    before = said_in(container, *listing)
+
+    await names.admit("a", container, address=CONTAINERS["a"], dns_servers=[])
+    assert said_in(container, *listing) == before
+    await names.admit("a", container, address="10.0.0.77", dns_servers=[])
+
+    assert before.count(f"ip saddr set {CONTAINERS['a']} ") == 2
+    assert said_in(container, *listing).count("ip saddr set 10.0.0.") == 2
+    assert said_in(container, *listing).count("ip saddr set 10.0.0.77 ") == 2
+
+
 async def test_a_server_that_is_no_address_is_refused(node: NamesNode, names: Names) -> None:
     with pytest.raises(InvalidArgument, match="is no IP address"):
         await names.admit("a", node.containers["a"], address=CONTAINERS["a"], dns_servers=[], redirects=["} flush"])
@@ -231,7 +250,9 @@ def test_the_next_pyswarmd_adopts_the_server_and_can_start_another(node: NamesNo
 
     node.start_supervisor()
 
-    assert [(daemon["name"], daemon["pid"]) for daemon in node.status()["daemons"]] == [("pyswarm-names", server.pid)]
+    assert [(daemon["name"], daemon["pid"]) for daemon in node.request("status")["daemons"]] == [
+        ("pyswarm-names", server.pid)
+    ]
     node.kill_server()
     assert ask(node, "db")
 
@@ -269,9 +290,32 @@ async def test_the_server_ends_with_the_last_network_and_comes_with_the_next_con
     assert node.server() is None
     assert not list(node.paths.run.glob("*names*"))
     await names.converge(VIEWS)
-    assert node.status()["daemons"] == []
+    assert node.request("status")["daemons"] == []
     await names.admit("a", node.containers["a"], address=CONTAINERS["a"], dns_servers=[])
     assert ask(node, "db")
+
+
+@pytest.mark.usefixtures("names")
+def test_leave_ends_the_server_also_when_no_worker_does(node: NamesNode) -> None:
+    node_file.write(node.paths.node_file, NodeRecord(node_id="n", cluster_id="c", role="worker"))
+
+    assert node.request("leave")["ok"]
+
+    assert node.server() is None
+    assert not list(node.paths.run.glob("*names*"))
+
+
+async def test_after_a_boot_the_server_is_not_started_for_files_that_are_left(tmp_path: Path) -> None:
+    paths = NodePaths(tmp_path)
+    paths.run.mkdir(parents=True)
+    for file in (paths.names_file, paths.overlay_namespace, paths.names_socket):
+        file.touch()
+    daemon = NamesDaemon(paths)
+
+    await daemon.look()
+
+    assert not daemon.is_kept
+    assert not paths.names_socket.exists()
 
 
 @pytest.mark.usefixtures("names")
