@@ -100,14 +100,19 @@ def _holders(seen: Snapshot, network: Network) -> Findings:
     holding = [task for task in tasks_on(seen, network.id) if addresses_held(task)]
     services = sum(bool(service.virtual_addresses) for service in seen.found_by(Service, "network", network.id))
     connected = len(seen.ids_by(Attachment, "network", network.id))
-    by_hand = f", {connected} containers that were connected by hand" if connected else ""
-    facts = [f"network {network.spec.name} is full: {len(holding)} tasks{by_hand} and {services} services are on it"]
+    by_hand = f", {_counted(connected, 'container')} connected by hand" if connected else ""
+    holders = f"{_counted(len(holding), 'task')}{by_hand} and {_counted(services, 'service')}"
+    facts = [f"network {network.spec.name} is full: {holders} are on it"]
     remedies = [f"Make room on network {network.spec.name}: the tasks then start by themselves. {MAKE_ROOM}"]
     down = [node for task in holding if (node := seen.node(task.node_id)) is not None and is_lost(node)]
     if down:
         facts.append(f"{len(down)} of those tasks are on nodes that are down, and keep their addresses: they may run")
         remedies.append(f"Remove a node that does not come back: `pyswarm node rm {node_name(down[0])}`.")
     return Findings(tuple(facts), tuple(remedies))
+
+
+def _counted(count: int, what: str) -> str:
+    return f"{count} {what}{'' if count == 1 else 's'}"
 
 
 def _troubles(nodes: Iterable[Node]) -> Findings:

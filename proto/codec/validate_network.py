@@ -178,7 +178,7 @@ def _check_parts(named: Subnet, subnet: AnySubnet) -> None:
         if within.network_address not in subnet or within.prefixlen < subnet.prefixlen:
             raise InvalidArgument(f"the range {within} does not lie in {subnet}", remedy="Give a part of the subnet.")
     used: dict[int, str] = {}
-    addresses = [("the gateway", named.gateway)] if named.gateway else []
+    addresses = [("the gateway", named.gateway or str(subnet[1]))]
     for what, text in addresses + [(f"the auxiliary address {name}", at) for name, at in named.aux_addresses.items()]:
         address = parse_address(text)
         if address not in subnet or address in (subnet.network_address, subnet.broadcast_address):

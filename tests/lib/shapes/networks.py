@@ -1,1 +1,209 @@
 """Shapes of clusters for what is decided about networks and their addresses."""
+
+from collections.abc import Sequence
+from functools import partial
+from ipaddress import IPv4Address
+from typing import Any
+
+from lib.builders import (
+    a_network,
+    a_revision,
+    a_service,
+    a_service_spec,
+    counting_ids,
+    with_overlay,
+)
+from lib.shapes.parts import NOW, Work, nodes, nodes_for, replicas, seen_by, shape
+from msgspec.structs import replace
+
+from pyswarm.manager.explain.explanation import explain_node, explain_service, explain_task
+from pyswarm.manager.leader.waiting import Waiting
+from pyswarm.manager.orchestrator.attachments import attachment_id, connect, disconnect
+from pyswarm.manager.orchestrator.network_ends import prune_networks, remove_network, tidy
+from pyswarm.manager.orchestrator.networks import create_network
+from pyswarm.manager.orchestrator.services import update_service
+from pyswarm.manager.orchestrator.stacks import apply_stack, remove_stack
+from pyswarm.manager.scheduler.schedule import schedule
+from pyswarm.manager.store.changes import Change, Update
+from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.manager.store.watch import Commit
+from pyswarm.proto.model.networks import NetworkSpec, Subnet
+from pyswarm.proto.model.objects import STACK_LABEL, Attachment, Network, Node, Service, Task
+from pyswarm.proto.model.states import TaskState
+
+FIRST = IPv4Address("10.0.0.2")
+WEB = a_service(networks=("net",))
+OF_SHOP = {STACK_LABEL: "shop"}
+
+
+def warmed(work: Work) -> Work:
+    """Subnets that were read are remembered: else what other shapes have read would count for the small size alone."""
+    work()
+    return work
+
+
+def carrying(places: Sequence[Node]) -> list[Node]:
+    return [with_overlay(node, n, routed=(f"10.{n // 256}.{n % 256}.0/24",)) for n, node in enumerate(places, start=1)]
+
+
+def many_networks(count: int, **of_spec: Any) -> list[Network]:
+    return [a_network(f"net{n:06}", f"10.{n // 16}.{n % 16 * 16}.0/20", **of_spec) for n in range(count)]
+
+
+def with_addresses(tasks: Sequence[Task]) -> list[Task]:
+    return [replace(task, addresses=(str(FIRST + n),)) for n, task in enumerate(tasks)]
+
+
+def network_for(tasks: int) -> Network:
+    """Return a network that so many tasks fill: its other addresses lie behind its range or are auxiliary ones."""
+    network = a_network("net", "10.0.0.0/16")
+    bits = (tasks + 1).bit_length()
+    others = {f"aux{n}": str(FIRST + n) for n in range(tasks, (1 << bits) - 2)}
+    return replace(network, subnets=(Subnet("10.0.0.0/16", f"10.0.0.0/{32 - bits}", "10.0.0.1", others),))
+
+
+def running(size: int) -> tuple[list[Node], list[Task]]:
+    places = carrying(nodes_for(size))
+    return places, with_addresses(replicas(WEB, size, places))
+
+
+def connected(tasks: Sequence[Task]) -> list[Attachment]:
+    return [
+        Attachment(
+            attachment_id(t.id, "net"),
+            1,
+            network_id="net",
+            node_id=t.node_id,
+            container_id=t.id,
+            address=t.addresses[0],
+        )
+        for t in with_addresses(tasks)
+    ]
+
+
+@shape(create_network, "among many networks, on many nodes with routes of their own")
+def _(size: int) -> Work:
+    seen = seen_by(many_networks(size), carrying(nodes(size)))
+    return warmed(partial(create_network, seen, NetworkSpec("new", ipv6=True), new_id=lambda: "new"))
+
+
+@shape(apply_stack, "a network for each service, half of them with a named subnet")
+def _(size: int) -> Work:
+    size //= 4
+    networks = [
+        NetworkSpec(f"net{n}", subnets=(Subnet(f"172.{16 + n // 256}.{n % 256}.0/24"),) if n % 2 else ())
+        for n in range(size)
+    ]
+    specs = [a_service_spec(f"s{n}", labels=OF_SHOP, networks=(f"net{n}",)) for n in range(size)]
+    new_id = partial(next, counting_ids())
+    return warmed(partial(apply_stack, seen_by(), "shop", specs, networks=networks, prune=True, new_id=new_id))
+
+
+@shape(apply_stack, "all services on one network")
+def _(size: int) -> Work:
+    specs = [a_service_spec(f"s{n}", labels=OF_SHOP, networks=("net",)) for n in range(size // 4)]
+    new_id = partial(next, counting_ids())
+    return partial(apply_stack, seen_by(), "shop", specs, networks=[NetworkSpec("net")], prune=False, new_id=new_id)
+
+
+@shape(remove_stack, "a network for each service")
+def _(size: int) -> Work:
+    networks = many_networks(size, labels=OF_SHOP)
+    services = [a_service(f"s{n.id}", labels=OF_SHOP, networks=(n.id,)) for n in networks]
+    places = nodes_for(size)
+    tasks = [task for service in services for task in replicas(service, 1, places)]
+    return partial(remove_stack, seen_by(networks, services, map(a_revision, services), places, tasks), "shop")
+
+
+@shape(update_service, "back to a network that is going")
+def _(size: int) -> Work:
+    service = replace(a_service(spec_version=2), previous_spec=WEB.spec)
+    seen = seen_by([a_network(is_going=True), service, a_revision(WEB), a_revision(service)], *running(size))
+    return partial(update_service, seen, "web", 0, service.spec, rollback=True)
+
+
+@shape(remove_network, "its tasks are stopping")
+def _(size: int) -> Work:
+    network = a_network()
+    return partial(remove_network, seen_by([network, a_revision(WEB)], *running(size)), network)
+
+
+@shape(prune_networks, "all are unused")
+def _(size: int) -> Work:
+    networks = many_networks(size)
+    return partial(prune_networks, seen_by(networks), [network.id for network in networks])
+
+
+@shape(tidy, "many going networks, and many attachments")
+def _(size: int) -> Work:
+    places = nodes_for(size)
+    tasks = replicas(a_service(), size, places)
+    return partial(tidy, seen_by(many_networks(size, is_going=True), places, tasks, connected(tasks)))
+
+
+@shape(connect, "to a network with many")
+def _(size: int) -> Work:
+    network, service, places = a_network(attachable=True), a_service(), carrying(nodes_for(size))
+    first, *others = tasks = replicas(service, size, places)
+    seen = seen_by([network, service, a_revision(service)], places, tasks, connected(others))
+    return lambda: (connect(seen, network, first), disconnect(seen, network, others[0]))
+
+
+@shape(schedule, "many tasks on one network")
+def _(size: int) -> Work:
+    waiting = replicas(WEB, size)
+    seen = seen_by([a_network(), WEB, a_revision(WEB)], carrying(nodes_for(size)), waiting)
+    return partial(schedule, seen, waiting, now=NOW)
+
+
+@shape(schedule, "many services, each on a network of its own")
+def _(size: int) -> Work:
+    networks = many_networks(size)
+    services = [a_service(f"s{network.id}", networks=(network.id,)) for network in networks]
+    waiting = [task for service in services for task in replicas(service, 1)]
+    seen = seen_by(networks, services, map(a_revision, services), carrying(nodes_for(size)), waiting)
+    return warmed(partial(schedule, seen, waiting, now=NOW))
+
+
+def full(size: int, services: Sequence[Service]) -> Snapshot:
+    """Return a cluster whose network is full, and in which as many tasks of `services` wait as run."""
+    busy = a_service("busy", networks=("net",))
+    waiting = [task for service in services for task in replicas(service, size // len(services))]
+    everybody = [busy, *services]
+    places = carrying(nodes(3))
+    holding = with_addresses(replicas(busy, size, places))
+    return seen_by([network_for(size)], everybody, map(a_revision, everybody), places, holding, waiting)
+
+
+def freed_one_by_one(seen: Snapshot) -> Work:
+    def follow(seen: Snapshot) -> None:
+        work = Waiting(seen)
+        for task in seen.tasks_of_service("busy"):
+            changes: Sequence[Change] = [Update(replace(task, status=replace(task.status, state=TaskState.COMPLETE)))]
+            while changes:
+                seen, events = seen.step(changes, version=seen.version + 1)
+                work.after(Commit(seen.version, events, seen))
+                tasks = work.take(2_000, seen)
+                changes = schedule(seen, tasks, now=NOW, table=work.table).changes
+                work.decided(tasks, changes, seen)
+        assert all(task.addresses for task in seen.tasks())
+
+    return partial(follow, seen)
+
+
+@shape(Waiting, "many tasks of one service wait for an address")
+def _(size: int) -> Work:
+    return freed_one_by_one(full(size // 4, [WEB]))
+
+
+@shape(Waiting, "many services of one task wait for an address")
+def _(size: int) -> Work:
+    return freed_one_by_one(full(size // 4, [a_service(f"s{n:06}", networks=("net",)) for n in range(size // 4)]))
+
+
+@shape(explain_service, "its network is full")
+def _(size: int) -> Work:
+    seen = full(size, [WEB])
+    seen = seen.with_changes(schedule(seen, seen.tasks_of_service("web"), now=NOW).changes, version=2)
+    task, node = seen.tasks_of_service("web")[0], next(seen.nodes())
+    return lambda: (explain_service(seen, WEB, []), explain_task(seen, task, []), explain_node(seen, node, []))

@@ -1,4 +1,6 @@
-"""What an operator's change of the cluster's settings makes of the unlock key."""
+"""What an operator's change of the cluster's settings makes of the unlock key, and what it cannot change."""
+
+from typing import Any
 
 import pytest
 from lib.builders import a_cluster
@@ -6,7 +8,7 @@ from msgspec.structs import replace
 
 from pyswarm.manager.orchestrator.cluster import update_cluster
 from pyswarm.manager.store.changes import Update
-from pyswarm.proto.errors import FailedPrecondition, OutOfSequence
+from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, OutOfSequence
 from pyswarm.proto.model.objects import Cluster
 from pyswarm.proto.model.spec import ClusterSpec
 
@@ -50,3 +52,27 @@ def test_a_change_of_what_was_changed_meanwhile_is_refused():
     with pytest.raises(OutOfSequence):
         changed(KEY, autolock=False, version=3)
     assert changed(KEY, autolock=False, version=4).unlock_key == b""
+
+
+BORN = ClusterSpec(default_address_pools=("172.20.0.0/16",), subnet_size=24)
+
+
+def after_wishing(**members: Any) -> ClusterSpec:
+    plan = update_cluster(
+        a_cluster(spec=BORN), 0, ClusterSpec(**members), fresh_key=FRESH, rotate_unlock_key=False, now=0
+    )
+    written = plan.written(Cluster, 2)
+    assert written is not None
+    return written.spec
+
+
+def test_a_client_that_knows_no_address_pools_leaves_them_as_they_are():
+    assert after_wishing() == after_wishing(subnet_size=24, data_path_port=4789) == BORN
+
+
+@pytest.mark.parametrize(
+    "other", [{"default_address_pools": ("10.0.0.0/8",)}, {"subnet_size": 20}, {"data_path_port": 7789}]
+)
+def test_what_was_settled_at_the_clusters_birth_cannot_change(other: dict[str, Any]):
+    with pytest.raises(InvalidArgument, match="cannot change"):
+        after_wishing(**other)
