@@ -123,7 +123,9 @@ class NamesDaemon(Daemon):
             own.setblocking(False)
             try:
                 done = await asyncio.to_thread(
-                    lambda: subprocess.run(command, stdin=theirs, capture_output=True, cwd="/", timeout=LISTEN_SECONDS)
+                    lambda: subprocess.run(
+                        command, stdin=theirs.fileno(), capture_output=True, cwd="/", timeout=LISTEN_SECONDS
+                    )
                 )
                 if done.returncode == 0:
                     return NamesSockets.receive(own)
