@@ -2,6 +2,7 @@
 
     python tests/bench/scale.py                                  # 100, 1,000 and 5,000 agents, 30 tasks on each
     python tests/bench/scale.py --agents 100 --tasks 3000        # one size
+    python tests/bench/scale.py --agents 1000 --networks 400 --replicas 50   # each service on a network of its own
 
 Every agent has a certificate of the cluster's CA, a connection of its own under mutual TLS and the product's own
 session; only its containers are simulated. While agents join, services are created, a big service is updated and nodes
@@ -26,7 +27,7 @@ from typing import Any
 sys.path.insert(0, str(Path(__file__).parents[1]))
 
 from lib.scale.figures import PHASES
-from lib.scale.run import Size, measure
+from lib.scale.run import REPLICAS_OF_A_SERVICE, Size, measure
 
 SIZES = (100, 1_000, 5_000)
 TASKS_PER_AGENT = 30
@@ -37,6 +38,8 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--agents", type=int, help="one size instead of three")
     parser.add_argument("--tasks", type=int, help="in all (30 an agent)")
+    parser.add_argument("--networks", type=int, default=0, help="put the services on so many networks (1,024 at most)")
+    parser.add_argument("--replicas", type=int, default=REPLICAS_OF_A_SERVICE, help="of a service (%(default)s)")
     parser.add_argument("--rest", type=float, default=20.0, help="seconds in which nothing is asked of the cluster")
     parser.add_argument("--failing", type=float, default=60.0, help="seconds in which nodes die")
     parser.add_argument("--patience", type=float, default=300.0, help="seconds that a phase may take at most")
@@ -54,6 +57,8 @@ def main() -> None:
             failing_seconds=chosen.failing,
             patience_seconds=chosen.patience,
             phases=tuple(chosen.phases.split(",")),
+            networks=chosen.networks,
+            replicas_of_a_service=chosen.replicas,
         )
         with _folder(chosen.keep, agents) as directory:
             grown.append(asyncio.run(measure(size, directory)))

@@ -27,6 +27,7 @@ def test_no_seed_breaks_a_promise_and_every_cluster_converges() -> None:
     assert figures["placements"] > SEEDS * 10
     assert figures["scheduled_runs"] > SEEDS / 4
     assert figures["completions"] > SEEDS
+    assert figures["releases"] > SEEDS
 
 
 @pytest.mark.timeout(120)

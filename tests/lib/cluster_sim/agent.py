@@ -10,14 +10,18 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 
 from lib.builders import a_node
+from lib.network_news import ALL_KINDS, a_data_path, news_of
+from msgspec.structs import replace
 
-from pyswarm.manager.dispatcher.assignments import Assigned, assignments_of
+from pyswarm.manager.dispatcher.assignments import Assigned
 from pyswarm.manager.dispatcher.reports import Report
+from pyswarm.manager.dispatcher.serving.assigner import Assigner
 from pyswarm.manager.dispatcher.serving.hub import DispatcherEdge
 from pyswarm.manager.dispatcher.serving.node_watch import SessionEnd
 from pyswarm.proto.errors import SwarmError, Unavailable
 from pyswarm.proto.model.objects import TaskStatus
 from pyswarm.proto.model.states import TaskState
+from pyswarm.worker.network.views import Views, after
 
 CALL_SECONDS = 1.0
 RETRY_SECONDS = (0.1, 0.4)
@@ -65,15 +69,20 @@ class SimAgent:
         rng: random.Random,
         edge: Callable[[], DispatcherEdge | None],
         started: Callable[["SimAgent", Held], None],
+        told_to_stop: Callable[[Held], None],
     ) -> None:
         self.node_id = node_id
         self.node = a_node(node_id, labels=labels, version=0)
         self.tasks: dict[str, Held] = {}
+        self.views = Views()
         self.outages: list[tuple[float, float | None]] = []
         """From when until when it could not be heard."""
         self._rng = rng
         self._edge = edge
         self._started = started
+        self._told_to_stop = told_to_stop
+        self._boots = 0
+        self._session_since: tuple[float, SessionEnd] | None = None
         self._goes_on = asyncio.Event()
         self._goes_on.set()
         self._is_connected = asyncio.Event()
@@ -92,6 +101,7 @@ class SimAgent:
     def boot(self) -> None:
         if self._life is not None:
             return
+        self._boots += 1
         for held in self.tasks.values():
             # The journal says what ran; nothing of it runs now.
             if TaskState.STARTING <= held.status <= TaskState.RUNNING:
@@ -145,6 +155,11 @@ class SimAgent:
 
     # -- the session
 
+    def has_session_since(self, moment: float) -> bool:
+        return (
+            self._session_since is not None and self._session_since[0] < moment and not self._session_since[1].is_over
+        )
+
     async def _live(self) -> None:
         while True:
             try:
@@ -169,12 +184,14 @@ class SimAgent:
 
     async def _session(self) -> None:
         edge = await self._way()
-        session_id, end = await edge.nodes.register(self.node_id, self.node.description, "")
+        # It comes back from each loss of power with another address, which may have been another node's.
+        description = replace(self.node.description, data_path=a_data_path(int(self.node_id[1:]) + self._boots))
+        session_id, end = await edge.nodes.register(self.node_id, description, "")
         self._reports |= {id: held.status for id, held in self.tasks.items() if held.status > TaskState.ASSIGNED}
         self._reported.set()
         async with asyncio.TaskGroup() as group:
             group.create_task(self._heartbeats(edge, session_id))
-            group.create_task(self._assignments(edge, end))
+            group.create_task(self._assignments(edge, session_id, end))
             group.create_task(self._send_reports(edge, session_id))
 
     async def _same(self, edge: DispatcherEdge) -> None:
@@ -187,22 +204,28 @@ class SimAgent:
             await self._same(edge)
             edge.nodes.beat(self.node_id, session_id)
 
-    async def _assignments(self, edge: DispatcherEdge, end: SessionEnd) -> None:
-        woken = asyncio.Event()
-        stops = (edge.listen(self.node_id, lambda _: woken.set()), end.wakes(woken))
+    async def _assignments(self, edge: DispatcherEdge, session_id: str, end: SessionEnd) -> None:
+        assigner = Assigner(edge, self.node_id, session_id, ALL_KINDS)
+        stop = end.wakes(assigner.woken)
+        self._session_since = (asyncio.get_running_loop().time(), end)
         try:
-            while not end.is_over:
-                now = assignments_of(edge.store.view, self.node_id)
-                # What is under way when the line is cut comes late, not never: TCP sends it again.
-                await self._is_connected.wait()
-                await self._goes_on.wait()
-                await asyncio.sleep(self._rng.uniform(*LATENCY_SECONDS))
-                self._take(now.tasks)
-                await woken.wait()
-                woken.clear()
+            with assigner.listening():
+                while not end.is_over:
+                    if (due := assigner.look()) is not None:
+                        # What is under way when the line is cut comes late, not never: TCP sends it again.
+                        await self._is_connected.wait()
+                        await self._goes_on.wait()
+                        await asyncio.sleep(self._rng.uniform(*LATENCY_SECONDS))
+                        if due.networks or due.sequence == 1:
+                            self.views, _ = after(self.views, [news_of(due.networks, is_complete=due.sequence == 1)])
+                        if due.changed or due.sequence == 1:
+                            self._take(assigner.told.tasks)
+                        if due.wants_receipt and self._is_connected.is_set():
+                            assigner.received(due.sequence)
+                    await assigner.woken.wait()
         finally:
-            for stop in stops:
-                stop()
+            self._session_since = None
+            stop()
         raise Unavailable("the manager ended the session")
 
     async def _send_reports(self, edge: DispatcherEdge, session_id: str) -> None:
@@ -231,7 +254,11 @@ class SimAgent:
         for task_id, assignment in sorted(assigned.items()):
             held = self.tasks.get(task_id)
             if held is not None:
-                held.assigned = assignment
+                # A desired state never goes back: a new leader may hold back a stop that the last one has told.
+                if assignment.task.desired_state >= held.assigned.task.desired_state:
+                    had_to_stop, held.assigned = held.must_stop, assignment
+                    if held.must_stop and not had_to_stop:
+                        self._told_to_stop(held)
                 held.changed.set()
             elif not assignment.task.state.is_terminal:
                 self.tasks[task_id] = Held(assignment)

@@ -20,11 +20,13 @@ from typing import Any, TypeVar
 from lib.builders import a_cluster, a_service_spec
 from lib.cluster_sim.agent import BROKEN, UNWELL, Held, SimAgent
 from lib.cluster_sim.judge import InvariantBroken, Judge
+from lib.cluster_sim.network_judge import NetworkJudge
 from lib.sim.virtual_time import VirtualLoop
 from msgspec.structs import replace
 
 from pyswarm.manager.dispatcher.serving.hub import DispatcherEdge
 from pyswarm.manager.leader.loop import lead
+from pyswarm.manager.orchestrator.networks import create_network
 from pyswarm.manager.orchestrator.services import create_service, update_service
 from pyswarm.manager.orchestrator.slots import slot_key
 from pyswarm.manager.raft.fake import SingleNodeConsensus
@@ -35,10 +37,12 @@ from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import Writer
 from pyswarm.proto.entropy import SeededEntropy
 from pyswarm.proto.errors import SwarmError
+from pyswarm.proto.model.networks import NetworkSpec, Subnet
 from pyswarm.proto.model.spec import (
     CronSchedule,
     Dependency,
     GlobalJob,
+    PortConfig,
     ReplicatedJob,
     ReplicatedMode,
     RestartPolicy,
@@ -71,6 +75,9 @@ BETWEEN_BLIPS_SECONDS = 8.0
 
 STORY_LINES = 80
 
+NETWORKS = (NetworkSpec("back", subnets=(Subnet("10.9.0.0/26"),)), NetworkSpec("front", ipv6=True))
+"""The first is so small that addresses come round again."""
+
 
 class Broken(Exception):
     """A seed that shows a defect: what was broken, and the end of the story."""
@@ -87,6 +94,7 @@ class Report:
     nodes_lost: int = 0
     scheduled_runs: int = 0
     completions: int = 0
+    releases: int = 0
     faults: Counter[str] = field(default_factory=Counter)
     virtual_seconds: float = 0.0
     digest: str = ""
@@ -132,10 +140,12 @@ class Simulation:
                 rng=self.rng,
                 edge=lambda: self.edge,
                 started=self._container_started,
+                told_to_stop=self._told_to_stop,
             )
             for n in range(1, self.rng.randint(3, 6) + 1)
         }
         self.judge = Judge(self.agents)
+        self.network_judge = NetworkJudge(self.agents)
         self._leading: asyncio.Task[None] | None = None
         self._broken: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._faulty: set[str] = set()
@@ -157,6 +167,7 @@ class Simulation:
                 await work
         self.report.placements, self.report.nodes_lost = self.judge.placements, self.judge.nodes_lost
         self.report.scheduled_runs = self.judge.runs
+        self.report.releases = self.network_judge.releases
         self.report.completions = sum(t.state is TaskState.COMPLETE for t in self.store.view.tasks())
         self.report.commits = self.store.view.version
         self.report.virtual_seconds = asyncio.get_running_loop().time()
@@ -170,6 +181,8 @@ class Simulation:
         self._lead()
         for agent in self.agents.values():
             agent.boot()
+        for network in NETWORKS:
+            await self._write(lambda seen, spec=network: create_network(seen, spec, new_id=self.entropy.new_id)[0])
         for spec in self._services():
             await self._write(lambda seen, spec=spec: create_service(seen, spec, new_id=self.entropy.new_id))
         loop = asyncio.get_running_loop()
@@ -229,10 +242,16 @@ class Simulation:
                 for event in commit.events:
                     self._tell(f"v{commit.version} {event.action} {_short(event.object)}")
                 self._judged(lambda commit=commit: self.judge.committed(commit, self.clock.now()))
+                self.network_judge.committed(commit, self.clock.now())
 
     def _container_started(self, agent: SimAgent, held: Held) -> None:
         self._tell(f"{agent.node_id}: {held.assigned.task.id[:6]} runs")
         self._judged(lambda: self.judge.started(held, self.store.view, self.clock.now()))
+        self._judged(lambda: self.network_judge.started(agent, held, self.store.view))
+
+    def _told_to_stop(self, held: Held) -> None:
+        self._tell(f"{held.assigned.task.id[:6]} is told to stop")
+        self._judged(lambda: self.network_judge.told_to_stop(held, self.clock.now()))
 
     def _judged(self, look: Any) -> None:
         try:
@@ -281,6 +300,8 @@ class Simulation:
             reserve_cpus=self.rng.choice([0, 0.1]),
             restart=RestartPolicy(delay_seconds=self.rng.choice([0.0, 1.0, 5.0])),
             update=update,
+            networks=self.rng.choice([(), ("back",), ("back",), ("back", "front")]),
+            ports=self.rng.choice([(), (), (PortConfig(target_port=80),)]),
         )
 
     async def _write(self, decide: Any) -> None:
@@ -450,7 +471,8 @@ class Simulation:
         if running != wanted:
             return f"{dict(running)} runs, not {dict(wanted)}"
         jobs = [s for s in seen.services() if s.spec.mode.is_job and s.spec.schedule is None]
-        return "; ".join(filter(None, (self._what_is_undone(seen, job) for job in jobs)))
+        undone = "; ".join(filter(None, (self._what_is_undone(seen, job) for job in jobs)))
+        return undone or self.network_judge.what_is_untold(seen)
 
     @staticmethod
     def _is_job(seen: Snapshot, held: Held) -> bool:

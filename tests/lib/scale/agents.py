@@ -25,6 +25,7 @@ from pyswarm.proto.clock import SYSTEM_CLOCK
 from pyswarm.proto.codec.messages import to_message
 from pyswarm.proto.csr import make_csr
 from pyswarm.proto.entropy import SYSTEM_ENTROPY
+from pyswarm.proto.model.networks import DataPath
 from pyswarm.proto.model.objects import NodeDescription
 from pyswarm.proto.model.resources import Platform, Resources
 from pyswarm.proto.rpc.client import ManagerPool, open_channel
@@ -99,9 +100,10 @@ class SimulatedAgent:
 
     def _describe(self) -> NodeDescription:
         resources = Resources(nano_cpus=8_000_000_000, memory_bytes=32 << 30)
-        return NodeDescription(
-            hostname=self.name, platform=Platform(architecture="x86_64", os="linux"), resources=resources
-        )
+        # Nothing is ever sent there.
+        path = DataPath(address="198.18.0.1", mtu=1500, has_overlay=True, has_mesh=True)
+        platform = Platform(architecture="x86_64", os="linux")
+        return NodeDescription(hostname=self.name, platform=platform, resources=resources, data_path=path)
 
     async def _told(self, message: dispatcher_pb2.SessionMessage) -> None:
         if message.session_id != self._session_id:

@@ -19,6 +19,7 @@ from lib.scale.probe import Probe
 
 from pyswarm.proto.codec.messages import to_message
 from pyswarm.proto.errors import NotLeader, SwarmError, Unavailable
+from pyswarm.proto.model.networks import NetworkReference, NetworkSpec, Subnet
 from pyswarm.proto.model.resources import Resources
 from pyswarm.proto.model.spec import (
     ContainerSpec,
@@ -31,7 +32,7 @@ from pyswarm.proto.model.spec import (
 )
 from pyswarm.proto.rpc.client import open_unix_channel
 from pyswarm.proto.v1 import control_pb2 as pb
-from pyswarm.proto.v1 import control_pb2_grpc, types_pb2
+from pyswarm.proto.v1 import control_pb2_grpc, networks_pb2, networks_pb2_grpc, types_pb2
 
 REPLICAS_OF_A_SERVICE = 500
 SERVICES_PER_WRITE = 10
@@ -59,6 +60,12 @@ class Size:
     """What a phase may take at most. One that is not through by then is the last, and the figures say so."""
 
     phases: tuple[str, ...] = PHASES
+
+    networks: int = 0
+    """So many networks that services are on, each on the next; none by default."""
+
+    replicas_of_a_service: int = REPLICAS_OF_A_SERVICE
+    """Of all but the one that is updated. With a network for each service, on so many nodes a network is at most."""
 
     @property
     def updated_replicas(self) -> int:
@@ -136,11 +143,15 @@ class Run:
     async def fill(self) -> None:
         """Create all services on one stream of writes, and wait until every task runs."""
         size = self.size
-        specs = [service(UPDATED, size.updated_replicas, version=1)]
+        for number in range(size.networks):
+            await self._create_network(number)
+        specs = [self._updated(version=1)]
         left = size.tasks - size.updated_replicas
         while left > 0:
-            replicas = min(REPLICAS_OF_A_SERVICE, left)
-            specs.append(service(f"service-{len(specs):04}", replicas, version=1))
+            replicas = min(size.replicas_of_a_service, left)
+            specs.append(
+                service(f"service-{len(specs):04}", replicas, version=1, networks=self._network_of(len(specs)))
+            )
             left -= replicas
         stream = self.controls[0].Write(timeout=size.patience_seconds)
         requests = [pb.ClusterWrite(create_service=pb.CreateServiceRequest(spec=spec)) for spec in specs]
@@ -154,15 +165,26 @@ class Run:
         await self.fleet.until(lambda f: f.running == size.tasks)
         self.dispatch_seconds, self.fleet.dispatch_seconds = self.fleet.dispatch_seconds, []
 
+    async def _create_network(self, number: int) -> None:
+        spec = NetworkSpec(f"network-{number}", subnets=(Subnet(f"10.{number // 4}.{number % 4 * 64}.0/18"),))
+        request = networks_pb2.CreateNetworkRequest(spec=to_message(spec, types_pb2.NetworkSpec))
+        async with open_unix_channel(self.managers.all[0].paths.manager_socket) as channel:
+            await networks_pb2_grpc.NetworksStub(channel).CreateNetwork(request, timeout=30)
+
+    def _network_of(self, service_number: int) -> tuple[NetworkReference, ...]:
+        count = self.size.networks
+        return (NetworkReference(network_name=f"network-{service_number % count}"),) if count else ()
+
+    def _updated(self, *, version: int) -> types_pb2.ServiceSpec:
+        return service(UPDATED, self.size.updated_replicas, version=version, networks=self._network_of(0))
+
     async def rest(self) -> None:
         await asyncio.sleep(self.size.rest_seconds)
 
     async def update(self) -> None:
         """Roll a new version of the biggest service out, in twenty steps, and wait until the managers call it done."""
         found = await self._service(UPDATED)
-        request = pb.UpdateServiceRequest(
-            id=found.id, version=found.version, spec=service(UPDATED, self.size.updated_replicas, version=2)
-        )
+        request = pb.UpdateServiceRequest(id=found.id, version=found.version, spec=self._updated(version=2))
         await self._ask(lambda control: control.UpdateService(request, timeout=30))
         is_done = False
         while not is_done:
@@ -196,11 +218,14 @@ class Run:
         await self.fleet.until(lambda f: f.running == size.tasks)
 
 
-def service(name: str, replicas: int, *, version: int) -> types_pb2.ServiceSpec:
+def service(
+    name: str, replicas: int, *, version: int, networks: tuple[NetworkReference, ...] = ()
+) -> types_pb2.ServiceSpec:
     steps = UpdateConfig(parallelism=max(AT_ONCE_MIN, replicas // UPDATE_STEPS), monitor_seconds=1.0)
     template = TaskSpec(
         container_spec=ContainerSpec(image=f"registry:5000/app:{version}", env=("MODE=production", "PORT=8080")),
         resources=ResourceRequirements(reservations=Resources(nano_cpus=50_000_000, memory_bytes=64 << 20)),
+        networks=networks,
     )
     mode = ServiceMode(replicated=ReplicatedMode(replicas=replicas))
     spec = ServiceSpec(name=name, task_template=template, mode=mode, update_config=steps)
@@ -241,6 +266,7 @@ async def measure(size: Size, directory: Path) -> dict[str, Any]:
         return {
             "agents": size.agents,
             "tasks": size.tasks,
+            "networks": size.networks,
             **figures_of(run.phases, tasks=size.tasks, dispatch_seconds=run.dispatch_seconds),
             "api_failures": len(run.probe.failures),
             "elections": await run.elections(),

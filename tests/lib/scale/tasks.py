@@ -43,7 +43,7 @@ class Seen:
 
 
 class SimulatedTasks:
-    """`resumed`, `take` and `statuses` are what a session needs of an agent."""
+    """`resumed`, `take`, `statuses` and `networks_in_force` are what a session needs of an agent."""
 
     def __init__(self, reporter: Reporter, seen: Seen, rng: random.Random) -> None:
         self.is_on = True
@@ -55,6 +55,9 @@ class SimulatedTasks:
 
     async def resumed(self) -> None:
         """There is nothing to wait for."""
+
+    async def networks_in_force(self) -> None:
+        """There is no kernel to tell."""
 
     def take(self, told: Told) -> None:
         assert not told.unread
