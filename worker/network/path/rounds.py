@@ -9,7 +9,7 @@ import heapq
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from enum import Enum, IntEnum, auto
-from itertools import chain, count
+from itertools import count
 from typing import NamedTuple
 
 from pyswarm.proto.model.network_views import Peer
@@ -88,8 +88,9 @@ def tunnels_of(views: Views) -> frozenset[Tunnel]:
 
 def changes_ways(changes: Changes) -> bool:
     """Whether ways or tunnels may be others after these changes. A node that is a peer already may join a network."""
-    turns = chain(changes.shares, *((each.settings, *each.endpoints) for each in changes.networks))
-    return bool(changes.peers or changes.place) or any(None in turn for turn in turns)
+    if changes.peers or changes.mesh_peers or changes.place or any(None in turn for turn in changes.shares):
+        return True
+    return any(None in each.settings or any(None in turn for turn in each.endpoints) for each in changes.networks)
 
 
 def _tunnel_of(view: View) -> Tunnel:
