@@ -30,6 +30,9 @@ T = TypeVar("T")
 PORT = 4789
 PATIENCE_SECONDS = 5.0
 
+_TELLS_ERRORS, _TELLS_ERRORS6 = (socket.IPPROTO_IP, 11), (socket.IPPROTO_IPV6, 25)
+"""`IP_RECVERR` and `IPV6_RECVERR`."""
+
 NETWORKS = {
     "front": NetworkSettings("front", "10.0.0.0/20", "10.0.0.1", subnet6="fd00:a::/64"),
     "back": NetworkSettings("back", "10.0.16.0/20", "10.0.16.1"),
@@ -119,6 +122,13 @@ class Box(Machine):
             made.bind((source, 0))
         made.connect((address, port))
         return made
+
+    def ask(self, address: str) -> None:
+        """Send a question over UDP, and raise the OSError that it is refused with."""
+        made = self.call(address, 53, socket.SOCK_DGRAM)
+        made.setsockopt(*(_TELLS_ERRORS6 if ":" in address else _TELLS_ERRORS), 1)
+        made.send(b"question")
+        made.recv(16)
 
     def ping(self, address: str) -> None:
         """Raises OSError unless it is answered."""

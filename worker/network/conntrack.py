@@ -3,6 +3,7 @@
 The packet filter deals out only the first packet of a conversation; all others follow what conntrack remembers, and a
 sender that never pauses for half a minute keeps it remembering. Which conversations are astray, others decide. For each
 question the kernel walks its whole table, which all namespaces share, and tells only of what is asked for.
+TCP connections that both ends have closed are left out.
 Formats: linux/netfilter/nfnetlink.h, linux/netfilter/nfnetlink_conntrack.h.
 """
 
@@ -19,7 +20,10 @@ from pyswarm.worker.network.rtnetlink.wire import family_of, read_address
 
 _NETFILTER = 12
 _GET, _DELETE = 0x101, 0x102
-_ORIGINAL, _REPLY, _STATUS, _MARK, _ID, _MARK_MASK, _FILTER = 1, 2, 3, 8, 12, 21, 25
+_ORIGINAL, _REPLY, _STATUS, _INFO, _MARK, _ID, _MARK_MASK, _FILTER, _STATUS_MASK = 1, 2, 3, 4, 8, 12, 21, 25, 26
+_INFO_TCP, _TCP_STATE = 1, 1
+_TCP_OVER = (b"\7", b"\10")
+"""TIME_WAIT and CLOSE, which most entries of a busy port are in."""
 _ADDRESSES, _PROTOCOL = 1, 2
 _SOURCE, _DESTINATION, _SOURCE6, _DESTINATION6 = 1, 2, 3, 4
 _NUMBER, _SOURCE_PORT, _DESTINATION_PORT = 1, 2, 3
@@ -41,11 +45,18 @@ class Conntrack:
         self._socket = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW | socket.SOCK_CLOEXEC, _NETFILTER)
         self._socket.bind((0, 0))
 
-    def conversations(self, port: int, *, protocol: str = "udp", family: int = socket.AF_INET) -> list[Conversation]:
+    def conversations(
+        self, port: int, *, protocol: str = "udp", family: int = socket.AF_INET, only_unanswered: bool = False
+    ) -> list[Conversation]:
         """Return the conversations that were begun with a packet to `port`, or with 0 to any."""
-        # A kernel before 5.8 does not know the filter and tells of all.
-        told = self._dumped(family, _wanted(protocol, port))
-        return [found for found in told if found.protocol == protocol and port in (0, found.port)]
+        unanswered = attribute(_STATUS, bytes(4)) + attribute(_STATUS_MASK, struct.pack("!I", _SEEN_REPLY))
+        # A kernel before 5.8 does not know the filter and tells of all; that by status it knows since 5.15.
+        told = self._dumped(family, _wanted(protocol, port) + (unanswered if only_unanswered else b""))
+        return [
+            found
+            for found in told
+            if found.protocol == protocol and port in (0, found.port) and not (only_unanswered and found.is_answered)
+        ]
 
     def marked(self, mark: int, mask: int) -> list[Conversation]:
         """Return the conversations, over IPv4 and IPv6, whose mark has the bits of `mark` within `mask`."""
@@ -70,7 +81,9 @@ class Conntrack:
                 if kind in (netlink.DONE, netlink.ERROR):
                     _raise(netlink.refusal(body))
                     return
-                yield _decode(body[_HEAD.size :])
+                entry = attributes(body[_HEAD.size :])
+                if attributes(attributes(entry.get(_INFO, b"")).get(_INFO_TCP, b"")).get(_TCP_STATE) not in _TCP_OVER:
+                    yield _decode(entry)
 
 
 def _wanted(protocol: str, port: int) -> bytes:
@@ -82,8 +95,7 @@ def _wanted(protocol: str, port: int) -> bytes:
     return nested(_ORIGINAL, nested(_PROTOCOL, *parts)) + nested(_FILTER, flags)
 
 
-def _decode(body: bytes) -> Conversation:
-    entry = attributes(body)
+def _decode(entry: dict[int, bytes]) -> Conversation:
     original, reply = attributes(entry[_ORIGINAL]), attributes(entry[_REPLY])
     ends, back_ends = attributes(original[_ADDRESSES]), attributes(reply[_ADDRESSES])
     first, back = attributes(original[_PROTOCOL]), attributes(reply[_PROTOCOL])

@@ -43,7 +43,8 @@ def scripts(had: Mapping[tuple[str, str], str], wanted: Mapping[tuple[str, str],
     subnets = [key for key in gone if key[0] in _OF_SUBNETS]
     come = [key for key, value in wanted.items() if had.get(key) != value]
     rest = [
-        *(key for key in come if key[0] != VIPS),
+        *(key for key in come if key[0] in _OF_SUBNETS),
+        *(key for key in come if key[0] != VIPS and key[0] not in _OF_SUBNETS),
         *(key for key in (*come, *gone) if key[0] == VIPS),
         *(key for key in gone if key[0] != VIPS and key[0] not in _OF_SUBNETS),
     ]

@@ -12,7 +12,7 @@ from contextlib import closing
 from pathlib import Path
 from typing import NamedTuple
 
-from pyswarm.proto.errors import AlreadyExists, InvalidArgument, NotFound
+from pyswarm.proto.errors import AlreadyExists, FailedPrecondition, InvalidArgument, NotFound
 from pyswarm.proto.log import get_logger
 from pyswarm.proto.model.network_views import NetworkSettings
 from pyswarm.proto.model.networks import DataPath
@@ -62,6 +62,11 @@ class Plugs:
         """Have the link be there and pass packets. A container that had the address before loses its link."""
         if not namespaces.is_pinned(Path(plug.namespace)):
             raise NotFound(f"container {plug.container_id} has no network namespace at {plug.namespace}")
+        if network.subnet6 and not self._space.has_ipv6:
+            raise FailedPrecondition(
+                f"network {network.name} has IPv6, which this node's kernel has not",
+                remedy="Start the machine without `ipv6.disable=1`, or keep the service off this node by a constraint.",
+            )
         alias = _alias_of(plug)
         with closing(namespaces.Held(Path(plug.namespace))) as held, held.run(Door) as inside:
             outer, inner = self._space.door.link(plug_name(plug.address)), inside.link(plug.link)
@@ -111,8 +116,9 @@ class Plugs:
         if link is not None and network is None:
             return link
         if link is not None and network is not None and _is_whole(link, plug, network):
-            if not link.is_up:
-                self._space.door.ask([rtnetlink.link_up(link.ifindex)])
+            mtu = max(link.mtu, self._mtu(network))
+            if not link.is_up or link.mtu != mtu:
+                self._space.door.ask([rtnetlink.set_link(link.name, up=True, mtu=mtu)], accept=GONE)
             return link
         self._cut(plug.address)
         if network is None or not plug.namespace or not namespaces.is_pinned(Path(plug.namespace)):
@@ -133,7 +139,7 @@ class Plugs:
             peer=name,
             peer_namespace=self._space.namespace.descriptor,
             peer_address=hardware_address_of(network.gateway),
-            mtu=link_mtu(network, self._data_path.address, self._data_path.mtu),
+            mtu=self._mtu(network),
         )
         inside.ask([pair])
         door.ask([rtnetlink.set_link(name, up=True)])
@@ -144,12 +150,16 @@ class Plugs:
         neighbours = plug_ends.outer_neighbours(plug.address, network, outer.ifindex)
         routes = plug_ends.outer_routes(plug.address, network, outer.ifindex)
         door.ask([*map(rtnetlink.put_neighbour, neighbours), *map(rtnetlink.put_route, routes)])
-        if not (inner.carries and outer.carries):
-            _await(lambda: inside.carries(plug.link) and door.carries(name), plug)
+        # The outer end was put up last, and sends at once; that it says so may take a second before Linux 6.8.
+        if not inner.carries:
+            _await(lambda: inside.carries(plug.link), plug)
         if network.subnet6:
             # The kernel makes an IPv6 address one that receives when it comes to it.
             twin = routes[-1].destination
             _await(lambda: any(route.destination == twin for route in inside.routes(_LOCAL_TABLE)), plug)
+
+    def _mtu(self, network: NetworkSettings) -> int:
+        return link_mtu(network, self._data_path.address, self._data_path.mtu)
 
     def _outer_links(self) -> dict[str, Link]:
         return {link.name: link for link in self._space.door.links() if link.name.startswith(PLUG_PREFIX)}

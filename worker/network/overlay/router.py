@@ -8,7 +8,8 @@ from collections.abc import Iterator
 from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
 
-from pyswarm.proto.errors import FailedPrecondition
+from pyswarm.proto.errors import FailedPrecondition, SwarmError, Unavailable
+from pyswarm.proto.log import get_logger
 from pyswarm.proto.model.network_views import NetworkSettings
 from pyswarm.proto.model.networks import DataPath
 from pyswarm.worker.network import namespaces, rtnetlink
@@ -19,6 +20,8 @@ from pyswarm.worker.network.overlay.tables import Tables
 from pyswarm.worker.network.overlay.way import Encrypting, ways
 from pyswarm.worker.network.rtnetlink import GONE, KERNEL_PROTOCOL, Door, Route, Watch
 from pyswarm.worker.network.views import Changes, Views
+
+log = get_logger(__name__)
 
 COMPARE_SECONDS = 300.0
 """The kernel does not say who has changed a link. What others did while we were at work is found this much later."""
@@ -37,6 +40,8 @@ class Router:
             self._ways = ways(self.space, data_path, machine, encrypting)
             self._opened = stack.pop_all()
         self._is_in_step = False
+        self._keeps_apart = False
+        """Whether rules and settings were set up once, without which a container would reach every network."""
         self._was_touched = False
         """Whether somebody else has changed links or routes."""
         self._compare_at: float | None = None
@@ -62,19 +67,23 @@ class Router:
             self.converge(views)
             return
         self._is_in_step = False
-        with self._at_work():
-            # Routes name the gateway, and a backend is dealt nothing before it has its route.
-            self.space.follow(gone, come.values())
-            for way in self._ways:
-                way.follow(views, changes)
-            self._tables.follow(views, changes)
+        try:
+            with self._at_work():
+                # Routes name the gateway, and a backend is dealt nothing before it has its route.
+                self.space.follow(gone, come.values())
+                for way in self._ways:
+                    way.follow(views, changes)
+                self._tables.follow(views, changes)
+        except (SwarmError, OSError) as error:
+            log.warning("a change of the overlay was refused: all of it is compared", reason=str(error))
+            self.converge(views)
         self._is_in_step = True
 
     def repair(self, views: Views) -> None:
         """Put back what somebody else has changed; costs three system calls when nobody has."""
         if not self._is_in_step:
             return  # who was told of the failure compares again
-        if self._tables.were_changed():
+        if self._tables.may_differ():
             self._tables.converge(views)
         is_due = self._compare_at is not None and time.monotonic() >= self._compare_at
         if self._watch.causes() or self._was_touched or is_due or not namespaces.is_pinned(self.space.path):
@@ -83,6 +92,10 @@ class Router:
             self._compare_at = None
 
     def plug(self, plug: Plug, network: NetworkSettings) -> None:
+        if not self._keeps_apart:
+            raise Unavailable(
+                "the rules that keep this node's networks apart are not set up: the worker's log says why"
+            )
         with self._at_work():
             self._plugs.plug(plug, network)
 
@@ -104,7 +117,9 @@ class Router:
     def _converge_links(self, views: Views) -> None:
         self._was_touched = True
         networks = {id: view.settings for id, view in views.networks.items()}
-        routes = self.space.converge(networks.values()) + self._plugs.converge(networks)
+        routes = self.space.converge(networks.values())
+        self._keeps_apart = True
+        routes += self._plugs.converge(networks)
         failures: list[FailedPrecondition | OSError] = []
         for way in self._ways:
             try:

@@ -92,10 +92,11 @@ def _hooked(ip: str) -> dict[str, list[str]]:
             # Before open connections are let through: their partner may be gone.
             f'oifname "{VOID}" {reset}',
             f'oifname "{VOID}" reject with {family.unreachable}',
-            "ct state established,related accept",
+            # Not what is related: an error message about a connection must come from the same network, too.
+            "ct state established accept",
             # The machine would route the tunnel's packet by the slot that was drawn.
             "meta mark set 0",
-            f"ct status dnat ct mark set {DEALT_OTHER} meta l4proto tcp ct mark set {DEALT_TCP}",
+            f"ct state new ct status dnat ct mark set {DEALT_OTHER} meta l4proto tcp ct mark set {DEALT_TCP}",
             f"{pair} @{SAME} accept",
             reset,
             f"reject with {family.prohibited}",

@@ -81,6 +81,10 @@ class Space:
         had, wanted = ({each for one in some for each in with_twin(one.gateway, one)} for some in (gone, come))
         self._change_addresses(had - wanted, wanted - had)
 
+    def can_have(self, address: str) -> bool:
+        """Whether the kernel knows an address's family: a machine may have been started without IPv6."""
+        return self.has_ipv6 or ":" not in address
+
     def trust(self, tunnel: str) -> None:
         """Have a tunnel take packets from any address, also the gateway's, which other nodes' refusals come from."""
         self._set({f"ipv4/conf/{tunnel}/rp_filter": 0, f"ipv4/conf/{tunnel}/accept_local": 1})
@@ -97,7 +101,11 @@ class Space:
 
     def _change_addresses(self, gone: set[str], come: set[str]) -> None:
         self.door.ask([rtnetlink.del_address(LOOPBACK_INDEX, a, host_length(a)) for a in sorted(gone)], accept=GONE)
-        new = [rtnetlink.new_address(LOOPBACK_INDEX, a, host_length(a), has_route=False) for a in sorted(come)]
+        new = [
+            rtnetlink.new_address(LOOPBACK_INDEX, a, host_length(a), has_route=False)
+            for a in sorted(come)
+            if self.can_have(a)
+        ]
         self.door.ask(new, accept=EXISTS)
 
     def _set(self, settings: Mapping[str, int]) -> None:

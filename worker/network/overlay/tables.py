@@ -30,23 +30,25 @@ class Tables:
         self._balancing = Balancing(Views(), {})
         self._generation = 0
         """The generation that the rules have if nobody else changes them."""
+        self._is_whole = False
 
     def converge(self, views: Views) -> None:
         """Have chains and elements be as the views ask; what is so already is not touched."""
-        self._generation = self._filter.generation()
+        self._generation, self._is_whole = self._filter.generation(), False
         try:
             self._fill(views, self._framed())
         except Internal as error:
             log.warning("the overlay's rules cannot be changed in place: they are set up anew", reason=error.message)
             self._load(anew=self._families)
             self._fill(views, {})
+        self._is_whole = True
 
     def follow(self, views: Views, changes: Changes) -> None:
         self._change(*self._balancing.follow(views, changes.networks))
 
-    def were_changed(self) -> bool:
-        """Whether somebody else has changed rules of the namespace since the last `converge`."""
-        return self._filter.generation() != self._generation
+    def may_differ(self) -> bool:
+        """Whether the last `converge` has failed, or somebody else has changed rules of the namespace since."""
+        return not self._is_whole or self._filter.generation() != self._generation
 
     def close(self) -> None:
         self._filter.close()
@@ -90,6 +92,8 @@ class Tables:
         self._change(present, self._balancing.elements(views))
 
     def _change(self, had: Elements, wanted: Elements) -> None:
+        if "ip6" not in self._families:
+            had, wanted = ({k: v for k, v in each.items() if rules.family_of(k[1]) == "ip"} for each in (had, wanted))
         for script in elements.scripts(had, wanted):
             self._run(script)
 

@@ -62,10 +62,11 @@ class Way:
 
     def routes(self) -> list[Route]:
         hops = self._remotes.hops() if self._tunnel.index else {}
-        return [self._route(address, hop) for address, hop in hops.items()]
+        return [self._route(address, hop) for address, hop in hops.items() if self._space.can_have(address)]
 
     def follow(self, views: Views, changes: Changes) -> None:
         turns, had, wanted = self._remotes.follow(views, changes)
+        had, wanted = ({a: hop for a, hop in each.items() if self._space.can_have(a)} for each in (had, wanted))
         if not self._remotes.peers:
             if turns:
                 self.remove()

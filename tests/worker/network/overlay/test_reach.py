@@ -16,7 +16,7 @@ from pyswarm.worker.network.rtnetlink import Door
 pytestmark = pytest.mark.kernel
 
 UDP = socket.SOCK_DGRAM
-IP_RECVERR, IP_MTU, IPV6_MTU, IPV6_RECVERR = 11, 14, 24, 25
+IP_MTU, IPV6_MTU = 14, 24
 
 
 class Scene(NamedTuple):
@@ -94,14 +94,7 @@ def test_an_address_that_nobody_has_and_a_service_that_nobody_serves_refuse_at_o
         scene.client.call(address, 80)
     for _ in range(10):  # more than the kernel answers in a second unless it is told to
         with pytest.raises(OSError, match="No route to host"):
-            _ask_with_errors(scene.client, address)
-
-
-def _ask_with_errors(box: Box, address: str) -> None:
-    asking = box.call(address, 53, UDP)
-    asking.setsockopt(*((socket.IPPROTO_IPV6, IPV6_RECVERR) if ":" in address else (socket.IPPROTO_IP, IP_RECVERR)), 1)
-    asking.send(b"question")
-    asking.recv(16)
+            scene.client.ask(address)
 
 
 def test_networks_are_apart_also_for_a_container_that_is_on_two(scene: Scene) -> None:
@@ -185,13 +178,13 @@ def test_connections_through_a_virtual_address_are_not_cut_short(scene: Scene, s
     )
 
 
-def test_tunnels_send_from_the_data_address_and_without_the_mark_of_a_slot(scene: Scene) -> None:
+def test_tunnels_send_from_the_data_address_whatever_source_the_machines_routes_name(scene: Scene) -> None:
     machine = scene.nodes[1].machine
     machine.ip("address", "add", "10.9.0.77/32", "dev", "uplink")
     machine.ip("route", "add", "10.9.0.2", "dev", "uplink", "src", "10.9.0.77")
     machine.nft(
         "add table ip only; add chain ip only out { type filter hook output priority 0; };"
-        f"add rule ip only out udp dport {PORT} ip saddr != 10.9.0.1 drop; add rule ip only out meta mark != 0 drop"
+        f"add rule ip only out udp dport {PORT} ip saddr != 10.9.0.1 drop"
     )
     assert caller_seen(scene.client, scene.far, "10.0.0.4", at="10.0.15.2") == "10.0.0.2"
 

@@ -1,0 +1,241 @@
+"""What news of the managers and containers that come and go do to traffic, on a real kernel."""
+
+import asyncio
+import select
+import socket
+from collections import Counter
+from collections.abc import Iterator
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+from lib.overlay_nodes import NETWORKS, PATIENCE_SECONDS, PORT, Node, Nodes, caller_seen, endpoint, port_of
+from msgspec.structs import replace
+
+from pyswarm.proto.errors import AlreadyExists, FailedPrecondition, Internal, InvalidArgument, NotFound, Unavailable
+from pyswarm.proto.model.network_views import NetworkNews, NetworkService, NetworkSettings
+from pyswarm.worker.network import namespaces
+from pyswarm.worker.network.conntrack import Conntrack
+from pyswarm.worker.network.data_path import NAME_SERVER
+from pyswarm.worker.network.nft import PacketFilter
+from pyswarm.worker.network.overlay.space import Space
+
+pytestmark = pytest.mark.kernel
+
+UDP = socket.SOCK_DGRAM
+VIP = "10.0.15.1"
+CLIENT, NEAR, FAR = endpoint("10.0.0.2", 1), endpoint("10.0.0.3", 1, "web"), endpoint("10.0.0.4", 2, "web")
+
+
+@pytest.fixture
+def nodes(tmp_path: Path) -> Iterator[Nodes]:
+    with closing(Nodes(tmp_path)) as made:
+        yield made
+
+
+def has_port(node: Node) -> bool:
+    return f":{PORT:04X} " in node.machine.run(Path("/proc/thread-self/net/udp").read_text)
+
+
+def test_nothing_is_set_up_without_a_network_and_no_port_is_open_without_a_peer(nodes: Nodes) -> None:
+    node = nodes[1]
+    nodes.run(node.overlay.converge(node.views))
+    nodes.run(node.overlay.unplug("nobody"))
+    assert (nodes.run(node.overlay.plugged()), node.router.path.exists()) == ({}, False)
+    nodes.begin(CLIENT)
+    assert not has_port(node)
+    nodes.tell(NetworkNews("front", endpoints=(FAR,)))
+    assert has_port(node)
+    nodes.tell(NetworkNews("front", gone_endpoints=(FAR.address,)))
+    assert not has_port(node)
+    nodes.tell(gone=("front",))
+    assert NAME_SERVER in (addresses := node.router.ip("address"))
+    assert "10.0.0.1" not in addresses
+    nodes.run(node.overlay.unplug(CLIENT.container_id))
+    assert "veth" not in node.router.ip("-d", "link")
+
+
+@pytest.mark.parametrize("count", [3, 70])
+def test_every_backend_is_dealt_its_share_and_the_machine_sees_no_mark_of_a_slot(nodes: Nodes, count: int) -> None:
+    """All are on the second node's one link here, where the test reads whom each packet is for."""
+    client, _ = nodes.begin(CLIENT, endpoint("10.0.0.4", 2), vips={"web": VIP})
+    addresses = [f"10.0.1.{n}" for n in range(1, count + 1)]
+    nodes.tell(NetworkNews("front", endpoints=tuple(endpoint(each, 2, "web") for each in addresses)), only=[1])
+    tap = namespaces.within(nodes[2].router.path, lambda: socket.socket(socket.AF_PACKET, UDP))
+    nodes[1].machine.ip("rule", "add", "fwmark", "1/1", "blackhole")
+    dealt: Counter[str] = Counter()
+    with tap:
+        tap.bind(("pswplain", 0x0800))
+        tap.settimeout(PATIENCE_SECONDS)
+        nodes[2].router.nft(
+            "add table ip mute; add chain ip mute in { type filter hook prerouting priority -400; };"
+            "add rule ip mute in drop"
+        )
+        sending, share = client.open(VIP, UDP), 3000 // count
+        for port in range(1, share * count + 1):
+            sending.sendto(b"", (VIP, port))
+            dealt[socket.inet_ntoa(tap.recv(64)[16:20])] += 1
+    assert set(dealt) == set(addresses)
+    assert all(abs(each - share) < 6.5 * share**0.5 for each in dealt.values())
+
+
+def test_open_connections_go_on_when_a_backend_stops_serving_and_new_ones_go_elsewhere(nodes: Nodes) -> None:
+    client, near, far = nodes.begin(CLIENT, replace(NEAR, is_serving=False), FAR, vips={"web": VIP})
+    listening = far.listen(FAR.address)
+    calling = client.call(VIP, port_of(listening))
+    nodes.tell(NetworkNews("front", endpoints=(NEAR, replace(FAR, is_serving=False))))
+    with listening.accept()[0] as accepted:
+        accepted.sendall(b"still there")
+        assert calling.recv(16) == b"still there"
+    for _ in range(8):
+        caller_seen(client, near, NEAR.address, at=VIP)
+
+
+@pytest.mark.parametrize(("vip", "anywhere"), [(VIP, "0.0.0.0"), ("fd00:a::f01", "::")])
+def test_udp_clients_of_a_task_that_is_gone_are_dealt_to_another(nodes: Nodes, vip: str, anywhere: str) -> None:
+    client, near, far = nodes.begin(CLIENT, replace(NEAR, is_serving=False), FAR, vips={"web": VIP})
+    first, second = far.listen(anywhere, 5000, UDP), near.listen(anywhere, 5000, UDP)
+    sending = client.open(vip, UDP)
+    sending.sendto(b"one", (vip, 5000))
+    assert first.recv(16) == b"one"
+    client.call(vip, port := port_of(far.listen(anywhere)))
+    nodes.tell(NetworkNews("front", endpoints=(NEAR,), gone_endpoints=(FAR.address,)))
+
+    async def send_until_heard() -> None:
+        async with asyncio.timeout(PATIENCE_SECONDS), asyncio.TaskGroup() as group:
+            keeping = group.create_task(nodes[1].overlay.keep())
+            while not (await asyncio.to_thread(select.select, [second], [], [], 0.01))[0]:
+                sending.sendto(b"two", (vip, 5000))
+            keeping.cancel()
+
+    nodes.run(send_until_heard())
+    assert second.recv(16) == b"two"
+    with closing(nodes.restart(1).router.run(Conntrack)) as conntrack:
+        assert conntrack.conversations(port, protocol="tcp", family=sending.family) == [], "it was lost, so TCP too"
+
+
+def test_the_node_that_has_lost_a_container_refuses_for_it_before_the_others_know(nodes: Nodes) -> None:
+    client, _ = nodes.begin(CLIENT, FAR)
+    nodes.run(nodes[2].overlay.unplug(FAR.container_id))
+    with pytest.raises(ConnectionRefusedError):
+        client.call(FAR.address, 80)
+    with pytest.raises(OSError, match="No route to host"):
+        client.ask(FAR.address)
+
+
+def test_a_successor_forgets_conversations_with_what_went_while_no_worker_ran(nodes: Nodes) -> None:
+    client, near, far = nodes.begin(CLIENT, replace(NEAR, is_serving=False), FAR, vips={"web": VIP})
+    first, second = far.listen("0.0.0.0", 5000, UDP), near.listen("0.0.0.0", 5000, UDP)
+    sending = client.call(VIP, 5000, UDP)
+    sending.send(b"one")
+    assert first.recv(16) == b"one"
+    nodes.tell(NetworkNews("front", endpoints=(NEAR,), gone_endpoints=(FAR.address,)))
+    nodes.run(nodes.restart(1).overlay.converge(nodes[1].views))
+    sending.send(b"two")
+    assert second.recv(16) == b"two"
+
+
+def test_connections_to_a_lost_node_are_reset_by_their_next_packet(nodes: Nodes) -> None:
+    client, _, far = nodes.begin(CLIENT, replace(NEAR, is_serving=False), FAR, vips={"web": VIP})
+    listening = far.listen("::")
+    calls = [client.call(to, port_of(listening)) for to in (VIP, FAR.address, "fd00:a::f01", "fd00:a::4")]
+    nodes[2].machine.ip("link", "set", "uplink", "down")
+    nodes.tell(NetworkNews("front", gone_endpoints=(FAR.address,), gone_peers=(2,)), only=[1])
+    for calling in calls:
+        calling.send(b"hello?")
+        with pytest.raises(ConnectionResetError):
+            calling.recv(16)
+
+
+def test_a_node_that_returns_with_another_address_and_uplink_is_reached_again(nodes: Nodes) -> None:
+    client, far = nodes.begin(CLIENT, FAR)
+    moved = nodes[2]
+    moved.machine.ip("address", "del", "10.9.0.2/24", "dev", "uplink")
+    moved.machine.ip("address", "add", "10.9.0.22/24", "dev", "uplink")
+    moved.data_path = replace(moved.data_path, address="10.9.0.22", mtu=1400)
+    nodes.run(nodes.restart(2).overlay.converge(moved.views))
+    nodes.tell(NetworkNews("front", peers=(moved.peer,)))
+    assert caller_seen(client, far, FAR.address) == CLIENT.address
+    assert "mtu 1350" in nodes[1].router.ip("route", "show", FAR.address)
+
+
+def test_an_address_that_was_given_anew_leads_to_its_new_holder(nodes: Nodes) -> None:
+    client, _ = nodes.begin(CLIENT, NEAR)
+    here = nodes.plug(NEAR, nodes.box("here"))
+    assert caller_seen(client, here, NEAR.address) == CLIENT.address
+    assert set(nodes.run(nodes[1].overlay.plugged())) == {CLIENT.container_id, "here"}
+    nodes.tell(NetworkNews("front", endpoints=(moved := replace(NEAR, node_number=2),)))
+    assert caller_seen(client, nodes.plug(moved, nodes.box("there")), NEAR.address) == CLIENT.address
+
+
+def test_a_network_may_take_the_subnet_of_one_that_goes_with_the_same_message(nodes: Nodes) -> None:
+    nodes.begin(CLIENT, FAR, vips={"web": VIP})
+    wider = NetworkSettings("wider", "10.0.0.0/16", "10.0.0.1")
+    peers, web = (nodes[1].peer, nodes[2].peer), NetworkService("web", virtual_address=VIP)
+    nodes.tell(NetworkNews("wider", wider, (CLIENT, FAR), (web,), peers), gone=("front",))
+    client, far = nodes.box("client"), nodes.box("far")
+    for box, told in ((client, CLIENT), (far, FAR)):
+        overlay = nodes[told.node_number].overlay
+        nodes.run(overlay.plug(box.path.name, box.path, network_id="wider", address=told.address, link="eth0"))
+    assert caller_seen(client, far, FAR.address, at=VIP) == CLIENT.address
+
+
+def test_a_container_that_leaves_one_network_keeps_the_other_and_its_way_to_names(nodes: Nodes) -> None:
+    both, db = nodes.begin(CLIENT, endpoint("10.0.16.2", 1))
+    nodes.plug(endpoint("10.0.16.3", 1), both, link="eth1")
+    nodes.run(nodes[1].overlay.unplug(CLIENT.container_id, network_id="front"))
+    assert nodes.run(nodes[1].overlay.plugged())[CLIENT.container_id] == {"back"}
+    assert caller_seen(both, db, "10.0.16.2") == "10.0.16.3"
+    assert "dev eth1 src 10.0.16.3" in both.ip("route", "get", NAME_SERVER)
+
+
+def test_a_link_that_cannot_be_is_refused_with_its_cause_and_leaves_nothing(nodes: Nodes, tmp_path: Path) -> None:
+    client, _ = nodes.begin(CLIENT, endpoint("10.0.16.2", 2))
+    before = nodes[1].router.ip("-br", "link")
+    for path, network, address, refusal, words in (
+        (client.path, "other", "10.0.16.3", NotFound, "not been told of network other"),
+        (client.path, "back", "10.0.0.3", InvalidArgument, "no address for a container on network back"),
+        (client.path, "back", "10.0.16.1", InvalidArgument, "no address for a container"),
+        (client.path, "back", "ten", InvalidArgument, "no address for a container"),
+        (client.path, "back", "10.0.16.3", AlreadyExists, "has a link eth0 already"),
+        (tmp_path / "none", "back", "10.0.16.3", NotFound, "no network namespace"),
+    ):
+        with pytest.raises(refusal, match=words):
+            nodes.run(
+                nodes[1].overlay.plug(CLIENT.container_id, path, network_id=network, address=address, link="eth0")
+            )
+    assert nodes[1].router.ip("-br", "link") == before
+
+
+def test_no_container_is_plugged_in_before_networks_are_kept_apart(
+    nodes: Nodes, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def refuse(_: PacketFilter, script: str) -> str:
+        raise Internal(f"nft refused {script}")
+
+    monkeypatch.setattr(PacketFilter, "run", refuse)
+    with pytest.raises(Internal):
+        nodes.begin(CLIENT)
+    with pytest.raises(Unavailable, match="keep this node's networks apart"):
+        nodes.plug(CLIENT)
+
+
+def test_a_tunnel_that_cannot_be_made_keeps_local_containers_from_nothing(nodes: Nodes) -> None:
+    with nodes[1].machine.listen("0.0.0.0", PORT, UDP):
+        with pytest.raises(FailedPrecondition, match="data path port"):
+            nodes.begin(CLIENT, NEAR, replace(FAR, service_id=""), vips={"web": VIP})
+        assert caller_seen(nodes.plug(CLIENT), nodes.plug(NEAR), NEAR.address, at=VIP) == CLIENT.address
+    nodes.run(nodes[1].overlay.converge(nodes[1].views))
+    assert has_port(nodes[1])
+
+
+def test_a_kernel_without_ipv6_carries_the_networks_that_have_none(
+    nodes: Nodes, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(Space, "has_ipv6", property(lambda _: False, lambda *_: None), raising=False)
+    client, server = nodes.begin(endpoint("10.0.16.2", 1), endpoint("10.0.16.3", 2))
+    nodes.tell(NetworkNews("front", NETWORKS["front"], (CLIENT, FAR), peers=(nodes[2].peer,)))
+    assert caller_seen(client, server, "10.0.16.3") == "10.0.16.2"
+    assert "fd00" not in nodes[1].router.ip("-6", "route", "show", "table", "all")
+    with pytest.raises(FailedPrecondition, match="network front has IPv6"):
+        nodes.plug(CLIENT)

@@ -1,0 +1,202 @@
+"""The overlay takes over from a predecessor, repairs what others break, and leaves nothing, on a real kernel."""
+
+import asyncio
+import re
+from collections.abc import Iterator, Sequence
+from contextlib import closing, suppress
+from itertools import count
+from pathlib import Path
+
+import pytest
+from lib.overlay_nodes import PATIENCE_SECONDS, Box, Node, Nodes, caller_seen, endpoint, port_of
+from msgspec.structs import replace
+
+from pyswarm.proto.model.network_views import NetworkNews
+from pyswarm.worker.network import namespaces
+from pyswarm.worker.network.nft import PacketFilter
+from pyswarm.worker.network.overlay import overlay, rules
+from pyswarm.worker.network.rtnetlink import Door, Request, Watch
+
+pytestmark = pytest.mark.kernel
+
+VIP, TABLE = "10.0.15.1", "pyswarm_overlay"
+CLIENT, FAR = endpoint("10.0.0.2", 1), endpoint("10.0.0.4", 2, "web")
+
+
+@pytest.fixture
+def nodes(tmp_path: Path) -> Iterator[Nodes]:
+    with closing(Nodes(tmp_path)) as made:
+        yield made
+
+
+@pytest.fixture(scope="module")
+def broken(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Nodes, Box, Box]]:
+    with closing(Nodes(tmp_path_factory.mktemp("broken"))) as made:
+        client, far = made.begin(CLIENT, FAR, vips={"web": VIP})
+        yield made, client, far
+
+
+def state_of(node: Node) -> list[str]:
+    """Return rules, routes, neighbours and links of the overlay namespace, without the indices of links."""
+    with closing(node.router.run(PacketFilter)) as nft, node.router.run(Door) as door:
+        links = door.links()
+        name = {link.ifindex: link.name for link in links}
+        found = [(name.get(each.link), each._replace(link=0)) for each in (*door.routes(), *door.neighbours())]
+        shown = [*found, *(link._replace(ifindex=0, carries=False) for link in links)]
+        return sorted([*map(str, shown), *re.split(r"[\n,{}]\s*", nft.run("list ruleset").replace(" }", "}"))])
+
+
+def test_a_successor_changes_nothing_and_knows_who_is_plugged_in(nodes: Nodes) -> None:
+    others = [endpoint(f"10.0.1.{n}", 2, "many") for n in range(1, 9)]
+    secret = endpoint("10.0.32.2", 1, "own"), endpoint("10.0.32.3", 2)
+    client, *_ = nodes.begin(CLIENT, FAR, *secret, vips={"web": VIP, "many": "10.0.15.2"})
+    nodes.tell(NetworkNews("front", endpoints=tuple(reversed(others))))
+    nodes.tell(NetworkNews("front", gone_endpoints=("10.0.1.7",)))
+    node = nodes.restart(1)
+    assert nodes.run(node.overlay.plugged()) == {CLIENT.container_id: {"front"}, "at-10.0.32.2": {"secret"}}
+    with closing(node.router.run(PacketFilter)) as nft, closing(node.router.run(Watch)) as watch:
+        generation = nft.generation()
+        nodes.run(node.overlay.converge(node.views))
+        nodes.plug(CLIENT, client)
+        assert (nft.generation(), watch.causes() - {0}) == (generation, set())
+    assert "eth0" in client.ip("link", "show", "up")
+
+
+def test_another_versions_chains_are_replaced_under_open_connections(
+    nodes: Nodes, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    client, far = nodes.begin(CLIENT, FAR, vips={"web": VIP})
+    listening = far.listen(FAR.address)
+    calling = client.call(VIP, port_of(listening))
+    monkeypatch.setattr(rules, "DEALT_TCP", 5)
+    node = nodes.restart(1)
+    with closing(node.router.run(PacketFilter)) as nft:
+        generation = nft.generation()
+        nodes.run(node.overlay.converge(node.views))
+        assert nft.generation() == generation + 1, "one transaction, and the elements have stayed"
+        assert "ct mark set 0x00000005" in nft.run("list ruleset")
+    with listening.accept()[0] as accepted:
+        accepted.sendall(b"still there")
+        assert calling.recv(16) == b"still there"
+
+
+@pytest.mark.parametrize(
+    "damage",
+    [
+        pytest.param(f"nft add element ip {TABLE} backends {{ {VIP} . 1 : 10.0.0.77 }}", id="a ghost backend"),
+        pytest.param(f"nft delete element ip {TABLE} vips {{ {VIP} }}", id="a virtual address"),
+        pytest.param(f"nft insert rule ip {TABLE} passing drop", id="a rule"),
+        pytest.param(
+            f"nft add chain ip {TABLE} x {{ type filter hook forward priority 1; policy drop; }}", id="a chain"
+        ),
+        pytest.param("nft flush ruleset", id="all rules"),
+        pytest.param("ip route del 10.0.0.4", id="a route"),
+        pytest.param("ip route add blackhole 10.0.0.2", id="another's route"),
+        pytest.param("ip -6 route del default", id="the default route"),
+        pytest.param("ip neigh del 240.0.0.2 dev pswplain", id="a neighbour"),
+        pytest.param("ip address del 10.0.0.1/32 dev lo", id="the gateway"),
+        pytest.param("ip link del pswplain", id="the tunnel"),
+        pytest.param("ip link set to0a000002 down mtu 1300", id="a container's link is changed"),
+        pytest.param("ip link del to0a000002", id="a container's link is removed"),
+    ],
+)
+def test_what_somebody_has_broken_is_repaired(broken: tuple[Nodes, Box, Box], damage: str) -> None:
+    nodes, client, far = broken
+    before, (tool, *arguments) = state_of(nodes[1]), damage.split()
+    getattr(nodes[1].router, tool)(*arguments)
+    assert state_of(nodes[1]) != before
+    nodes.run(nodes[1].overlay.repair())
+    assert state_of(nodes[1]) == before
+    assert caller_seen(client, far, FAR.address, at=VIP) == CLIENT.address
+
+
+def test_a_namespace_that_was_unpinned_is_pinned_again_unasked(
+    broken: tuple[Nodes, Box, Box], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    nodes, before = broken[0], state_of(broken[0][1])
+    monkeypatch.setattr(overlay, "LOOK_SECONDS", 0.001)
+    namespaces.remove(nodes[1].router.path)
+
+    async def keep_until_pinned() -> None:
+        async with asyncio.timeout(PATIENCE_SECONDS), asyncio.TaskGroup() as group:
+            keeping = group.create_task(nodes[1].overlay.keep())
+            while not await asyncio.to_thread(namespaces.is_pinned, nodes[1].router.path):
+                pass
+            keeping.cancel()
+
+    nodes.run(keep_until_pinned())
+    assert state_of(nodes[1]) == before
+
+
+def test_a_look_reads_nothing_back_after_our_own_changes(nodes: Nodes, monkeypatch: pytest.MonkeyPatch) -> None:
+    nodes.begin(endpoint("10.0.16.2", 1), endpoint("10.0.16.3", 2), vips={"db": "10.0.31.1"})
+    nodes[1].router.ip("link")  # the kernel catches up with the new links' states
+    nodes.run(nodes[1].overlay.repair())
+    nodes.tell(NetworkNews("back", endpoints=(endpoint("10.0.16.4", 2, "db"),)))
+    monkeypatch.delattr(PacketFilter, "run")
+    monkeypatch.delattr(Door, "routes")
+    nodes.run(nodes[1].overlay.repair())
+
+
+def test_news_are_followed_although_somebody_has_just_flushed_the_rules(nodes: Nodes) -> None:
+    client, far = nodes.begin(CLIENT, replace(FAR, is_serving=False), vips={"web": VIP})
+    nodes[1].router.nft("flush ruleset")
+    nodes.tell(NetworkNews("front", endpoints=(FAR,)))
+    assert caller_seen(client, far, FAR.address, at=VIP) == CLIENT.address
+
+
+class Death(BaseException):
+    """Nobody catches it, so nothing is tidied up."""
+
+
+def test_after_a_death_at_any_step_a_successor_converges(nodes: Nodes, monkeypatch: pytest.MonkeyPatch) -> None:
+    client, far = nodes.begin(CLIENT, FAR, vips={"web": VIP})
+    node, ask, run, steps_left = nodes[1], Door.ask, PacketFilter.run, -1
+    whole = state_of(node)
+
+    def step() -> None:
+        nonlocal steps_left
+        steps_left -= 1
+        if steps_left == 0:
+            raise Death
+
+    def dying_ask(door: Door, requests: Sequence[Request], *, accept: Sequence[int] = ()) -> None:
+        ask(door, requests, accept=accept)
+        if requests:
+            step()
+
+    def dying_run(nft: PacketFilter, script: str) -> str:
+        output = run(nft, script)
+        if not output:
+            step()
+        return output
+
+    def set_up() -> None:
+        nodes.run(node.overlay.converge(node.views))
+        nodes.plug(CLIENT, client)
+
+    monkeypatch.setattr(Door, "ask", dying_ask)
+    monkeypatch.setattr(PacketFilter, "run", dying_run)
+    for steps in count(1):
+        nodes.run(node.overlay.remove_everything())
+        steps_left = steps
+        with suppress(Death):
+            set_up()
+            break
+        nodes.restart(1)
+        set_up()
+        assert state_of(node) == whole, f"after {steps} steps"
+        assert caller_seen(client, far, FAR.address, at=VIP) == CLIENT.address
+    assert steps > 10
+
+
+def test_a_node_that_leaves_has_nothing_left_although_the_name_server_still_has_its_sockets(nodes: Nodes) -> None:
+    client, *_ = nodes.begin(CLIENT, FAR, endpoint("10.0.32.2", 1), endpoint("10.0.32.3", 2))
+    node = nodes.restart(1)
+    with node.router.run(Door) as kept:
+        nodes.run(node.overlay.remove_everything())
+        assert [link.name for link in kept.links() if link.name.startswith(("psw", "to"))] == []
+    assert not node.router.path.exists()
+    assert "eth0" not in client.ip("link")
+    assert len(node.machine.run(Path("/proc/thread-self/net/udp").read_text).splitlines()) == 1
+    nodes.run(node.overlay.remove_everything())
