@@ -152,8 +152,8 @@ def test_of_the_overlay_namespace_only_the_own_gateways_ping_is_there_besides(sc
 @pytest.mark.parametrize("address", ["10.0.0.4", "fd00:a::4"])
 def test_large_answers_arrive_where_a_peers_uplink_takes_less(scene: Scene, address: str) -> None:
     listening = scene.far.listen(address)
-    # The far end's own link is small already: it has to claim more, as a container does whose node has changed.
-    listening.setsockopt(socket.IPPROTO_TCP, socket.TCP_MAXSEG, 1400)
+    # The far container's own link is small: it is widened, so that only the route to its node knows better.
+    scene.nodes[2].router.ip("link", "set", "to0a000004", "mtu", "1450")
     scene.far.ip("link", "set", "eth0", "mtu", "1450")
     sending = scene.client.call(address, port_of(listening))
     sending.sendall(bytes(20_000))
