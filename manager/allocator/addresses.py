@@ -168,8 +168,8 @@ class AddressTable:
         if not self._turns or claims is None:
             return
         if not isinstance(event.object, Network):
-            had = () if event.old is None else claims(event.old)
-            has = () if event.action == "delete" else claims(event.object)
+            had = () if event.old is None else claims.of(event.old)
+            has = () if event.action == "delete" else claims.of(event.object)
             self._free([address for address in had if address not in has])
         elif event.action == "delete" and (turn := self._turns.pop(event.object.id, None)) is not None:
             bits, prefix = _prefix_of(event.object)

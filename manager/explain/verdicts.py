@@ -160,7 +160,7 @@ def _network_remedy(refusal: str, node: str) -> str:
         return f"Upgrade node {node}: it takes tasks with networks once its pyswarmd has been restarted."
     if refusal == NO_ENCRYPTION:
         return f"Give node {node} a kernel with WireGuard (Linux 5.6 or later), and restart its pyswarmd."
-    return f"See what node {node} lacks: `pyswarm doctor` there."
+    return f"Give node {node} what it lacks, and restart its pyswarmd: {refusal}."
 
 
 def _constraint_remedy(text: str, node: str, service: str) -> str:

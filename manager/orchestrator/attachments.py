@@ -93,7 +93,8 @@ def _check_connectable(seen: Snapshot, network: Network, task: Task, name: str) 
     if why_not := why_not_carried(node, Need.ENCRYPTION if network.spec.is_encrypted else Need.OVERLAY):
         host = node.description.hostname or node.id
         raise FailedPrecondition(
-            f"node {host} cannot carry network {told}: {why_not}", remedy=f"`pyswarm doctor` on {host} says what helps."
+            f"node {host} cannot carry network {told}: {why_not}",
+            remedy="Give the node what it lacks, or connect a container of another node.",
         )
 
 

@@ -135,8 +135,7 @@ def _pool(
 ) -> tuple[Pool, tuple[str, ...]]:
     """Return the nodes to choose from, and the constraints that are still to be looked at."""
     placement = revision.task_template.placement
-    need = table.need_of(revision)
-    key = (placement.constraints, placement.platforms, need)
+    key = (placement.constraints, placement.platforms, revision.task_template.networks and table.need_of(revision))
     if (
         placement.constraints
         and tasks <= FEW_TASKS
@@ -148,7 +147,5 @@ def _pool(
         alike = tuple([text for text in placement.constraints if text not in unlike])
         placement = replace(placement, constraints=alike)
         revision = replace(revision, task_template=replace(revision.task_template, placement=placement))
-        return table.pool(
-            (alike, placement.platforms, need), lambda info: admits_by_nature(info, revision), among=meant
-        ), unlike
+        return table.pool((alike, *key[1:]), lambda info: admits_by_nature(info, revision), among=meant), unlike
     return table.pool(key, lambda info: admits_by_nature(info, revision), service_id, among=meant), ()

@@ -29,7 +29,6 @@ from pyswarm.proto.model.objects import Network, Node, Revision, Task
 from pyswarm.proto.model.resources import GenericResource
 
 _ACTIVE_TOTAL = attrgetter("active_total")
-_NOTHING = Need.NOTHING
 
 POOLS_KEPT = 32
 """Pools of different conditions that are kept when tasks change: all of them are told of each node that becomes
@@ -83,8 +82,7 @@ class NodeTable:
 
     def need_of(self, revision: Revision) -> Need:
         """Return what its networks ask of a node: part of the name of each condition that nodes are pooled by."""
-        networks = revision.task_template.networks
-        return need_of(networks, self.encrypted) if networks else _NOTHING
+        return need_of(revision.task_template.networks, self.encrypted)
 
     # -- what the store says
 

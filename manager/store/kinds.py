@@ -59,6 +59,16 @@ class ManyIndex(NamedTuple):
     keys: Callable[[Any], frozenset[str]]
 
 
+class Claims(NamedTuple):
+    """The addresses and subnets that `of` finds in an object: no other object of any kind may have one of them.
+
+    `member` is where they come from. It is looked at first, in C: most writes are steps of tasks, and may have none.
+    """
+
+    member: Callable[[Any], object]
+    of: Callable[[Any], tuple[str, ...]]
+
+
 class StoredKind(NamedTuple):
     """All that the store has to know of a kind of object."""
 
@@ -73,8 +83,7 @@ class StoredKind(NamedTuple):
     """Finds what the order within a group depends on and may change while the object stays in it."""
     sharing: Callable[[Any, Find], Any] | None = None
     """Returns the object made of parts that others have as well (sharing.py)."""
-    claims: Callable[[Any], tuple[str, ...]] | None = None
-    """Finds the addresses and subnets that an object holds: no other object of any kind may have one of them."""
+    claims: Claims | None = None
     is_single: bool = False
     """There is one object of it at most."""
     since: int = 1
@@ -131,7 +140,7 @@ def _networks_named(holder: Service | Revision) -> frozenset[str]:
 
 def addresses_held(task: Task) -> tuple[str, ...]:
     """Return a task's addresses until it has ended: also on a node that is down it may run, and come back."""
-    return task.addresses if task.addresses and task.status.state <= TaskState.RUNNING else ()
+    return task.addresses if task.status.state <= TaskState.RUNNING else ()
 
 
 def _running_for(task: Task) -> str:
@@ -159,7 +168,7 @@ KINDS: Final[tuple[StoredKind, ...]] = (
             Index("encrypted", lambda network: YES if network.spec.is_encrypted else ""),
             Index("base", lambda network: name_key(network.spec.config_from)),
         ),
-        claims=lambda network: tuple([each.subnet for each in network.subnets]),
+        claims=Claims(attrgetter("subnets"), lambda network: tuple([each.subnet for each in network.subnets])),
         since=2,
     ),
     StoredKind(
@@ -172,7 +181,9 @@ KINDS: Final[tuple[StoredKind, ...]] = (
             ManyIndex("network", _networks_named),
         ),
         sharing=lambda service, _: sharing_spec(service),
-        claims=lambda service: tuple([each.address for each in service.virtual_addresses]),
+        claims=Claims(
+            attrgetter("virtual_addresses"), lambda service: tuple([each.address for each in service.virtual_addresses])
+        ),
     ),
     StoredKind(
         "revision",
@@ -190,7 +201,7 @@ KINDS: Final[tuple[StoredKind, ...]] = (
             Index("running", _running_for, is_count=True),
         ),
         ordered_by=attrgetter("slot", "created_at"),
-        claims=addresses_held,
+        claims=Claims(attrgetter("addresses"), addresses_held),
     ),
     StoredKind("secret", Secret, name_of=_spec_name, indexes=(Index("base", _base),)),
     StoredKind("config", Config, name_of=_spec_name, indexes=(Index("base", _base),)),
@@ -200,7 +211,7 @@ KINDS: Final[tuple[StoredKind, ...]] = (
         "attachment",
         Attachment,
         indexes=(Index("node", attrgetter("node_id")), Index("network", attrgetter("network_id"))),
-        claims=lambda attachment: (attachment.address,),
+        claims=Claims(attrgetter("address"), lambda attachment: (attachment.address,)),
         since=2,
     ),
 )

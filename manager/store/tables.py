@@ -13,7 +13,7 @@ from typing import Any, Final, NamedTuple
 from immutables import Map, MapMutation
 
 from pyswarm.manager.store.groups import CountsDraft, GroupsDraft
-from pyswarm.manager.store.kinds import KINDS, By, Index, Kind, ManyIndex, StoredKind, name_key
+from pyswarm.manager.store.kinds import KINDS, By, Claims, Index, Kind, ManyIndex, StoredKind, name_key
 from pyswarm.proto.model.objects import Object
 
 
@@ -143,22 +143,25 @@ class Draft:
                     opened.move(id, key, "")
                 for key in are - were:
                     opened.move(id, "", key)
-        if kind.claims is not None:
-            held = () if old is None else kind.claims(old)
-            holds = () if new is None else kind.claims(new)
-            if held != holds:
-                self._let_go(id, held)
-                self._claimed += [(claim, new) for claim in holds if new is not None]
+        if (claims := kind.claims) is not None and ((new and claims.member(new)) or (old and claims.member(old))):
+            self._claim(claims, id, old, new)
         if kind.ordered_by is None or old is None or new is None or kind.ordered_by(old) == kind.ordered_by(new):
             return
         for index, place in layout.indexes:
             self._open_index(place, is_count=index.is_count).reorder(index.key(new))
 
-    def _let_go(self, id: str, claims: tuple[str, ...]) -> None:
+    def _claim(self, claims: Claims, id: str, old: Object | None, new: Object | None) -> None:
+        """Let go of what `old` held, and note what `new` claims."""
+        held = () if old is None else claims.of(old)
+        holds = () if new is None else claims.of(new)
+        if held == holds:
+            return
         holders = self._open(HOLDERS)
-        for claim in claims:
+        for claim in held:
             if holders.get(claim) == id:
                 del holders[claim]
+        if new is not None:
+            self._claimed += [(claim, new) for claim in holds]
 
     def _rename(self, layout: _Layout, old: Object | None, new: Object | None) -> None:
         """Let the name of `old` go and give `new` its own."""
