@@ -37,6 +37,11 @@ CLOCKS: Final = (
     "could not be renewed in time, and is as soon as a majority of the managers runs."
 )
 
+MAKE_ROOM: Final = (
+    "Make room on that node's disk: `pyswarm system df` there shows what pyswarm takes up, and `pyswarm system prune` "
+    "removes what nothing uses."
+)
+
 
 class SwarmError(Exception):
     """`code` is stable and machine-readable; `remedy` is one sentence telling the operator what to do."""

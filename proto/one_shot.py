@@ -7,13 +7,14 @@ standard error besides.
 """
 
 import argparse
+import errno
 import json
 import sys
 import traceback
 from collections.abc import Callable
 from typing import Any, NoReturn
 
-from pyswarm.proto.errors import Internal, InvalidArgument, ResourceExhausted, SwarmError
+from pyswarm.proto.errors import MAKE_ROOM, Internal, InvalidArgument, ResourceExhausted, SwarmError
 from pyswarm.proto.paths import NodePaths
 from pyswarm.proto.settings_file import check_settings
 
@@ -37,7 +38,7 @@ def run(work: Work, *, description: str, makes_a_node: bool = False) -> NoReturn
     except SwarmError as error:
         answer = _refusal(error)
     except OSError as error:
-        answer = _refusal(_unwritten(error))
+        answer = _refusal(_unwritten(error, paths))
     except Exception as error:  # noqa: BLE001 - told to whoever asked, with its traceback on standard error
         traceback.print_exc()
         answer = _refusal(Internal(f"{type(error).__name__}: {error}"))
@@ -55,11 +56,11 @@ def _options(text: str) -> dict[str, Any]:
     return options
 
 
-def _unwritten(error: OSError) -> SwarmError:
-    place = f"{error.filename}: " if error.filename else ""
+def _unwritten(error: OSError, paths: NodePaths) -> SwarmError:
+    is_full = error.errno in (errno.ENOSPC, errno.EDQUOT)
     return ResourceExhausted(
-        f"the node's files cannot be written: {place}{error.strerror or error}",
-        remedy="Look at the free space and the permissions of the state directory.",
+        f"the node's files cannot be written: {error.filename or paths.state}: {error.strerror or error}",
+        remedy=MAKE_ROOM if is_full else "Look at the permissions there, and at the disk.",
     )
 
 

@@ -42,6 +42,7 @@ from pyswarm.manager.sealing.sealer import KeysUnchanged, Sealer
 from pyswarm.proto.clock import SYSTEM_CLOCK, Clock
 from pyswarm.proto.entropy import SYSTEM_ENTROPY, Entropy
 from pyswarm.proto.errors import (
+    MAKE_ROOM,
     Internal,
     InvalidArgument,
     NodeRemoved,
@@ -450,9 +451,7 @@ class RaftEngine:
         try:
             await self._loop.run_in_executor(self._disk, self._state.rotate_key)
         except KeysUnchanged as error:
-            raise ResourceExhausted(
-                f"the data key cannot be written: {error}", remedy="Look at the disk and its free space."
-            ) from error
+            raise ResourceExhausted(f"the data key cannot be written: {error}", remedy=MAKE_ROOM) from error
         except OSError as error:
             # Which of the keys is on the disk is not known: nothing may be sealed any more.
             self._fail(

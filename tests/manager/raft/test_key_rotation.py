@@ -81,7 +81,7 @@ async def test_a_full_disk_refuses_a_new_key_and_costs_nothing(tmp_path: Path) -
         in_the_way.mkdir()
         with pytest.raises(ResourceExhausted, match="data key cannot be written") as refused:
             await member.engine.rotate_key()
-        assert "free space" in refused.value.remedy
+        assert "system prune" in refused.value.remedy
         await write(member, 5)
         in_the_way.rmdir()
         await member.engine.rotate_key()
