@@ -5,14 +5,15 @@ from pathlib import Path
 
 import pytest
 
-from pyswarm.proto.full_disk import full_disk
+from pyswarm.manager.raft.records.settings import RaftSettings
+from pyswarm.proto.full_disk import MIB, STATE_MIB_MIN, full_disk
 from pyswarm.proto.paths import NodePaths
 
 
 @pytest.mark.parametrize(
     ("blocks", "free_blocks", "inodes", "free_inodes", "told"),
     [
-        pytest.param(10_000, 3, 100, 50, "no space is left", id="of bytes"),
+        pytest.param(10_000, 3, 100, 50, "less than 1 MiB is left", id="of bytes"),
         pytest.param(10_000, 5_000, 100, 0, "no inodes are left", id="of inodes"),
         pytest.param(10_000, 5_000, 0, 0, None, id="not one that counts no inodes"),
         pytest.param(0, 0, 0, 0, None, id="not one that counts nothing"),
@@ -27,3 +28,7 @@ def test_a_disk_that_is_full(
     monkeypatch.setattr(os, "statvfs", lambda folder: disk if folder == paths.logs else real(folder))
     found = full_disk(paths)
     assert (found and found.message) == (told and f"the disk of /node/var/log/pyswarm is full: {told}")
+
+
+def test_a_disk_without_room_for_a_segment_of_the_journal_counts_as_full() -> None:
+    assert RaftSettings().segment_bytes < STATE_MIB_MIN * MIB
