@@ -95,13 +95,13 @@ class Assigner:
         networks.release(networks.releases.received(self._node_id, self._session_id, sequence))
 
     def _hear(self, cause: Cause) -> None:
-        self._have_tasks_changed |= cause >= Cause.TASKS
-        if cause is Cause.RELEASE:
+        self._have_tasks_changed |= cause is Cause.TASKS or cause is Cause.RELEASE
+        if cause is Cause.LEAVING or cause is Cause.RELEASE:
             self._is_urgent.set()
         self.woken.set()
 
     async def _rest(self, seconds: float) -> None:
-        """Wait so long for more to tell, unless a task has waited for its stop already."""
+        """Wait so long for more to tell, unless a task waits for its stop."""
         timer = asyncio.get_running_loop().call_later(seconds, self._is_urgent.set)
         try:
             await self._is_urgent.wait()

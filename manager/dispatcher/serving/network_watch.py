@@ -5,7 +5,7 @@ The edge of `network_table.py` and `release.py`, one folder up: it knows the tim
 
 import asyncio
 from collections.abc import Callable, Iterable
-from enum import IntEnum
+from enum import Enum, auto
 
 from pyswarm.manager.api.turns import in_turns
 from pyswarm.manager.dispatcher.network_table import NetworkTable, Stop
@@ -23,14 +23,20 @@ WHOLE_KEPT_SECONDS = 30.0
 """A whole view stays encoded at least so long after a node has needed it: after a change of leader all nodes do, one
 after the other."""
 
+HURRIED_NODES_MAX = 125
+"""So many nodes at most are told at once that a task is leaving, however long sessions rest between two messages. More
+would take the leader's time from heartbeats: they hear of it at their pace, and the deadline is what counts."""
 
-class Cause(IntEnum):
-    """Why a session is to look again at what its node must hold. Each includes those before it."""
 
-    NETWORKS = 1
-    TASKS = 2
-    RELEASE = 3
-    """It must not wait for more to tell."""
+class Cause(Enum):
+    """Why a session is to look again at what its node must hold."""
+
+    NETWORKS = auto()
+    TASKS = auto()
+    LEAVING = auto()
+    """News of networks that a task elsewhere waits for: they do not wait for more to tell."""
+    RELEASE = auto()
+    """A task has waited for its stop, and does not wait for more to tell either."""
 
 
 class NetworkWatch:
@@ -124,8 +130,9 @@ class NetworkWatch:
         until = asyncio.get_running_loop().time() + seconds
         hold = self.releases.hold(tasks, self.table.hearers(topics), until=until)
         if hold is not None:
+            cause = Cause.LEAVING if len(hold.awaited) <= HURRIED_NODES_MAX else Cause.NETWORKS
             for node_id in sorted(hold.awaited):
-                self._wake(node_id, Cause.NETWORKS)
+                self._wake(node_id, cause)
             self._set_timer()
         return hold
 

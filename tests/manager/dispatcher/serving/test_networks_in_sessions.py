@@ -16,9 +16,10 @@ from lib.scale.lines import Leader, Line, leader_of, time_passes
 from lib.sim.virtual_time import VirtualLoop
 from msgspec.structs import replace
 
-from pyswarm.manager.dispatcher.serving import assigner, hub, messages
+from pyswarm.manager.dispatcher.serving import assigner, hub, messages, network_watch
 from pyswarm.manager.dispatcher.serving.descriptions import description_in
 from pyswarm.manager.dispatcher.serving.node_watch import SessionOver
+from pyswarm.manager.store.changes import Delete
 from pyswarm.manager.store.formats import FORMAT
 from pyswarm.proto.errors import Unavailable
 from pyswarm.proto.model.networks import NetworkTrouble
@@ -221,6 +222,31 @@ async def test_a_node_that_sends_no_receipt_holds_a_stop_up_for_two_seconds(monk
         assert not own.must_stop("t1"), "not in a new session either"
         await time_passes(0.02)
         assert own.must_stop("t1")
+
+
+@on_a_virtual_clock
+@pytest.mark.parametrize("are_few", [True, False])
+async def test_in_a_large_cluster_a_few_nodes_hear_at_once_that_a_task_is_leaving(
+    monkeypatch: pytest.MonkeyPatch, are_few: bool
+):
+    monkeypatch.setattr(hub, "ASSIGNMENTS_PER_SECOND_MAX", 0.1)
+    monkeypatch.setattr(network_watch, "HURRIED_NODES_MAX", 2 if are_few else 1)
+    async with a_leader() as leader:
+        other = await connected(leader, "n2")
+        await change(leader, stopped(T1))
+        assert other.messages[-1].wants_receipt is are_few
+
+
+@on_a_virtual_clock
+async def test_tasks_of_a_removed_service_wait_for_their_stop_too():
+    async with a_leader() as leader:
+        agents = [await connected(leader, node_id) for node_id in ("n1", "n2")]
+        await leader.writer.write([Delete("service", WEB.id)])
+        await change(leader, replace(T1, desired_state=TaskState.REMOVE))
+        for agent in agents:
+            assert not agents[0].must_stop("t1")
+            await agent.send_receipt()
+        assert agents[0].must_stop("t1")
 
 
 @on_a_virtual_clock
