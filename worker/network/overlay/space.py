@@ -26,6 +26,9 @@ _OF_IPV4 = {
     "ipv4/conf/default/accept_local": 0,
     "ipv4/conf/all/send_redirects": 0,
     "ipv4/conf/default/send_redirects": 0,
+    # The link that leads nowhere has no carrier.
+    "ipv4/conf/all/ignore_routes_with_linkdown": 0,
+    "ipv4/conf/default/ignore_routes_with_linkdown": 0,
     # Each packet for an address that nobody has is answered, not one a second.
     "ipv4/icmp_ratelimit": 0,
 }
@@ -34,6 +37,8 @@ _OF_IPV6 = {
     "ipv6/conf/all/forwarding": 1,
     # Links get no address of their own, so they send neither questions nor redirects.
     "ipv6/conf/default/addr_gen_mode": 1,
+    "ipv6/conf/all/ignore_routes_with_linkdown": 0,
+    "ipv6/conf/default/ignore_routes_with_linkdown": 0,
     "ipv6/icmp/ratelimit": 0,
 }
 _OF_TRACKING = {

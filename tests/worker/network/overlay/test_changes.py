@@ -191,7 +191,7 @@ def test_a_container_that_leaves_one_network_keeps_the_other_and_its_way_to_name
 
 def test_a_link_that_cannot_be_is_refused_with_its_cause_and_leaves_nothing(nodes: Nodes, tmp_path: Path) -> None:
     client, _ = nodes.begin(CLIENT, endpoint("10.0.16.2", 2))
-    before = nodes[1].router.ip("-br", "link")
+    before = nodes[1].router.run(socket.if_nameindex)
     for path, network, address, refusal, words in (
         (client.path, "other", "10.0.16.3", NotFound, "not been told of network other"),
         (client.path, "back", "10.0.0.3", InvalidArgument, "no address for a container on network back"),
@@ -204,7 +204,7 @@ def test_a_link_that_cannot_be_is_refused_with_its_cause_and_leaves_nothing(node
             nodes.run(
                 nodes[1].overlay.plug(CLIENT.container_id, path, network_id=network, address=address, link="eth0")
             )
-    assert nodes[1].router.ip("-br", "link") == before
+    assert nodes[1].router.run(socket.if_nameindex) == before
 
 
 def test_no_container_is_plugged_in_before_networks_are_kept_apart(

@@ -130,7 +130,7 @@ def test_a_namespace_that_was_unpinned_is_pinned_again_unasked(
 
 def test_a_look_reads_nothing_back_after_our_own_changes(nodes: Nodes, monkeypatch: pytest.MonkeyPatch) -> None:
     nodes.begin(endpoint("10.0.16.2", 1), endpoint("10.0.16.3", 2), vips={"db": "10.0.31.1"})
-    nodes[1].router.ip("link")  # the kernel catches up with the new links' states
+    nodes[1].router.ip("link", "show", "pswvoid")  # asked for a new link, the kernel catches up with its state
     nodes.run(nodes[1].overlay.repair())
     nodes.tell(NetworkNews("back", endpoints=(endpoint("10.0.16.4", 2, "db"),)))
     monkeypatch.delattr(PacketFilter, "run")
