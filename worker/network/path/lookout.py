@@ -83,7 +83,11 @@ class Lookout:
             for tunnel in list(self._taps):
                 self._hear(tunnel)
                 await self._mend_checksums(tunnel)
-        for way, kinds in self._rounds.attempts(self._clock.monotonic()):
+        now = self._clock.monotonic()
+        for way, kinds in self._rounds.attempts(now):
+            if way.tunnel not in self._taps:
+                # The peer is not to blame, and whoever cannot make the tunnel says why.
+                self._rounds.begin_anew(way, now + LOOK_SECONDS)
             for kind in kinds:
                 probe = Probe(kind, self._views.place.number, way.number)
                 self._send(way.tunnel, probe, self._rounds.target_of(way).full_bytes)

@@ -60,13 +60,9 @@ class Verdict(Enum):
 
 
 def ways_of(views: Views, own: DataPath) -> dict[Way, Target]:
-    """Return the ways that this node is to probe.
-
-    Of the mesh's peers these are the ones that serve a port: entries stay among its peers while they are down.
-    """
+    """Return the ways that this node is to probe."""
     ways: dict[Way, Target] = {}
-    serving = sorted({number for _, _, number in views.mesh.shares}) if views.place.is_entry else []
-    groups: list[tuple[Tunnel, Iterable[int], int]] = [(Tunnel.MESH, serving, 0)]
+    groups: list[tuple[Tunnel, Iterable[int], int]] = [(Tunnel.MESH, _partners_in_mesh(views), 0)]
     groups += [(_tunnel_of(view), view.peers, view.settings.mtu) for view in views.networks.values()]
     for tunnel, peers, mtu in groups:
         overhead = tunnel_overhead_bytes(own.address, is_encrypted=tunnel is Tunnel.ENCRYPTED)
@@ -82,7 +78,8 @@ def ways_of(views: Views, own: DataPath) -> dict[Way, Target]:
 
 def tunnels_of(views: Views) -> frozenset[Tunnel]:
     """Return the tunnels through which probes may come."""
-    groups = [(Tunnel.MESH, views.mesh.peers), *((_tunnel_of(view), view.peers) for view in views.networks.values())]
+    groups = [(_tunnel_of(view), view.peers) for view in views.networks.values()]
+    groups += [(Tunnel.MESH, views.mesh.peers)] if views.mesh.shares else []
     return frozenset(tunnel for tunnel, peers in groups if len(peers) > (views.place.number in peers))
 
 
@@ -91,6 +88,13 @@ def changes_ways(changes: Changes) -> bool:
     if changes.peers or changes.mesh_peers or changes.place or any(None in turn for turn in changes.shares):
         return True
     return any(None in each.settings or any(None in turn for turn in each.endpoints) for each in changes.networks)
+
+
+def _partners_in_mesh(views: Views) -> list[int]:
+    """Nothing passes between two nodes that serve no port. An entry stays a peer while it is down."""
+    serving = {number for _, _, number in views.mesh.shares}
+    serves = views.place.number in serving
+    return [number for number, peer in views.mesh.peers.items() if not peer.is_down and (serves or number in serving)]
 
 
 def _tunnel_of(view: View) -> Tunnel:

@@ -129,18 +129,18 @@ def test_offload_is_switched_on_again_where_that_does_not_help(pair: Pair):
     assert pair.offloads()
 
 
-def test_an_entry_looks_through_the_mesh_at_the_nodes_that_serve(pair: Pair):
-    mesh = MeshNews(True, (Share("tcp", 80, 2, tasks=1),), (*PEERS, peer(3)))
+def test_nodes_look_through_the_mesh_at_each_other_but_not_at_one_that_is_down(pair: Pair):
+    mesh = MeshNews(True, (Share("tcp", 80, 2, tasks=1),), (*PEERS, peer(3, is_down=True)))
     pair.tell(lambda number: after(Views(), [News(True, OwnPlace(number, PORT, True), mesh=(mesh,))])[0])
     assert pair.troubles_after(30) == [[], []]
     pair.lose("")
-    assert pair.troubles_after(35) == [["n1 does not hear n2 on udp 4789"], []]
+    assert pair.troubles_after(35) == [["n2 does not hear n1 on udp 4789"]] * 2
 
 
 def test_a_tunnel_that_was_made_anew_is_looked_through_again(pair: Pair):
     pair.troubles_after(3)
     pair.nodes[0].ip("link", "del", "vx0", namespace=pair.paths[0].overlay_namespace)
-    pair.troubles_after(1)
+    assert pair.troubles_after(60) == [[], ["n2 does not hear n1 on udp 4789"]]
     for door in _tunnels(pair, 0)[0]:
         door.close()
-    assert pair.troubles_after(60) == [[], []]
+    assert pair.troubles_after(5) == [[], []]
