@@ -161,8 +161,8 @@ class Rounds:
             yield way, sorted(known.missing | {Kind.SMALL})
 
     def heard(self, way: Way) -> None:
-        """The peer's own probe has come."""
-        if way in self._rounds:
+        """The peer's own probe has come. That counts once an attempt has failed: the way may have closed since."""
+        if way in self._rounds and self._rounds[way].attempts > 1:
             self._rounds[way].is_heard = True
 
     def answered(self, way: Way, kind: Kind, now: float) -> None:
