@@ -1,24 +1,29 @@
-"""Which task has which address, kept over a death of this process.
+"""Which task has which address and how it is joined, kept over a death of this process.
 
 A line is added for each change: to write the file anew and rename it, for each task that begins, has the file system
 write out at once what is renamed, and took longer than wiring the task. A machine's death takes the tasks' namespaces
 too, so no disk is waited for.
 
-A line is a JSON object of addresses by task id, null for a task that has gone.
+A line is a JSON object of addresses by task id, null for a task that has gone. For one that is not joined in the plain
+way it has a pair: the address, which may be "", and the `Joining`.
 """
 
 import errno
-import json
 import os
 from collections.abc import Mapping
 from pathlib import Path
 
+import msgspec
+
 from pyswarm.proto.log import get_logger
+from pyswarm.worker.network.joining import PLAIN, Joining
 
 log = get_logger(__name__)
 
 LINES_MAX = 10_000
 """So many changes, and the file is written anew."""
+
+_Entry = str | tuple[str, Joining]
 
 
 class Addresses:
@@ -26,7 +31,8 @@ class Addresses:
 
     def __init__(self, file: Path) -> None:
         self._path = file
-        self._held = _read(file)
+        self._entries = _read(file)
+        self._held = {task_id: each if isinstance(each, str) else each[0] for task_id, each in self._entries.items()}
         file.parent.mkdir(parents=True, exist_ok=True)
         try:
             self._file = self._written_anew()
@@ -39,14 +45,21 @@ class Addresses:
     def held(self) -> Mapping[str, str]:
         return self._held
 
-    def give(self, task_id: str, address: str) -> None:
+    def joining_of(self, task_id: str) -> Joining:
+        """Return how a task is joined; in the plain way, of one that is not known."""
+        entry = self._entries.get(task_id, "")
+        return PLAIN if isinstance(entry, str) else entry[1]
+
+    def give(self, task_id: str, address: str, joining: Joining = PLAIN) -> None:
         """Raises OSError when the disk refuses; then the address is not given."""
-        self._add({task_id: address})
-        self._held[task_id] = address
+        entry = address if joining == PLAIN else (address, joining)
+        self._add({task_id: entry})
+        self._held[task_id], self._entries[task_id] = address, entry
 
     def take_back(self, task_id: str) -> None:
         """When the disk refuses, the address is taken back from a task that is gone by the next process."""
         if self._held.pop(task_id, None) is not None:
+            del self._entries[task_id]
             try:
                 self._add({task_id: None})
             except OSError as error:
@@ -59,32 +72,32 @@ class Addresses:
         """Take the file away: the node leaves its cluster."""
         self._path.unlink(missing_ok=True)
 
-    def _add(self, change: Mapping[str, str | None]) -> None:
+    def _add(self, change: Mapping[str, _Entry | None]) -> None:
         if self._lines >= LINES_MAX:
             old, self._file, self._lines = self._file, self._written_anew(), 0
             os.close(old)
         # The line's end comes first, so that one which a full disk has cut short spoils no other.
-        line = f"\n{json.dumps(change)}".encode()
+        line = b"\n" + msgspec.json.encode(change)
         if os.write(self._file, line) < len(line):
             raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC), str(self._path))
         self._lines += 1
 
     def _written_anew(self) -> int:
         aside = self._path.with_suffix(".new")
-        aside.write_text(json.dumps(self._held))
+        aside.write_bytes(msgspec.json.encode(self._entries))
         file = os.open(aside, os.O_WRONLY | os.O_APPEND | os.O_CLOEXEC)
         aside.rename(self._path)
         return file
 
 
-def _read(file: Path) -> dict[str, str]:
-    """Return the addresses by task id. A line that cannot be read is named in the log: a power cut has torn it."""
-    held: dict[str, str | None] = {}
+def _read(file: Path) -> dict[str, _Entry]:
+    """Return the entries by task id. A line that cannot be read is named in the log: a power cut has torn it."""
+    held: dict[str, _Entry | None] = {}
     if not file.exists():
         return {}
     for number, line in enumerate(file.read_text(errors="replace").splitlines(), start=1):
         try:
-            held |= json.loads(line) if line else {}
-        except (ValueError, TypeError) as error:
+            held |= msgspec.json.decode(line, type=dict[str, _Entry | None]) if line else {}
+        except msgspec.DecodeError as error:
             log.warning("a line of the file of addresses is damaged", file=file, line=number, error=error)
-    return {task_id: address for task_id, address in held.items() if address is not None}
+    return {task_id: entry for task_id, entry in held.items() if entry is not None}

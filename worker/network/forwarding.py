@@ -6,29 +6,37 @@ their chain let through what nobody has decided before: what their own rules ref
 `iptables`, which knows where these firewalls keep their rules and in which form they can read them.
 
 firewalld rejects what comes from a link that it has not been told of, even from one container to the next, and has no
-end of a chain for others. So it is told to trust the containers' bridge, as it trusts that of any container engine,
-unless its administrator has put the bridge into another zone. Reloaded, it forgets that.
+end of a chain for others. So it is told to trust the containers' bridge and the mesh's device, as it trusts those
+of any container engine, unless its administrator has put them into another zone. Reloaded, it forgets that.
 
 A machine without these programs has no such firewall.
 """
 
 import shutil
 import subprocess
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 
 from pyswarm.proto.log import get_logger
 from pyswarm.worker.network.nft import PacketFilter
-from pyswarm.worker.network.plan import BRIDGE
+from pyswarm.worker.network.plan import BRIDGE, FAMILIES, IPV4, IPV6, MESH, Family
 
 log = get_logger(__name__)
 
-_RULES = (
+_OF_BRIDGE = (
     ("FORWARD", "-i", BRIDGE, "-j", "ACCEPT"),
     # Answers, and published ports; nobody gets at others by way of this machine.
     ("FORWARD", "-o", BRIDGE, "-m", "conntrack", "--ctstate", "RELATED,ESTABLISHED,DNAT", "-j", "ACCEPT"),
-    # Questions for names, which rules of ours lead to the machine's resolver.
-    ("INPUT", "-i", BRIDGE, "-d", "127.0.0.0/8", "-m", "conntrack", "--ctstate", "DNAT", "-j", "ACCEPT"),
 )
+_OF_RESOLVER = ("INPUT", "-i", BRIDGE, "-d", "127.0.0.0/8", "-m", "conntrack", "--ctstate", "DNAT", "-j", "ACCEPT")
+"""Questions for names, which rules of ours lead to the machine's resolver."""
+
+_OF_MESH = tuple(("FORWARD", way, MESH, "-m", "conntrack", "--ctstate", "DNAT", "-j", "ACCEPT") for way in ("-i", "-o"))
+_RULES = {
+    (BRIDGE, IPV4): (*_OF_BRIDGE, _OF_RESOLVER),
+    (BRIDGE, IPV6): _OF_BRIDGE,
+    (MESH, IPV4): _OF_MESH,
+    (MESH, IPV6): _OF_MESH,
+}
 _SECONDS_MAX = 10
 """How long to wait for another who changes the rules."""
 
@@ -37,30 +45,33 @@ _ZONE = "--zone=trusted"
 
 
 class OtherFirewalls:
-    """All methods block for a moment. Who has no other firewall needs none of it: nothing fails."""
+    """The others, as far as one of our links concerns them. All methods block for a moment; none fails without any."""
 
-    def __init__(self, packet_filter: PacketFilter) -> None:
+    def __init__(self, packet_filter: PacketFilter, link: str) -> None:
         self._filter = packet_filter
+        self._link = link
         self._refused = ""
-        """The rules of a firewalld that would not trust the bridge: it is asked again when it has others."""
+        """The rules of a firewalld that would not trust the link: it is asked again when it has others."""
 
-    def let_through(self) -> None:
+    def let_through(self, families: Iterable[Family]) -> None:
         """Have them let containers' packets through, as far as they do not."""
-        for rule in _RULES:
-            if not _iptables("-C", rule, is_question=True):
-                _iptables("-A", rule)
+        for family in families:
+            for rule in _RULES[self._link, family]:
+                if not _iptables(family, "-C", rule, is_question=True):
+                    _iptables(family, "-A", rule)
         rules = self._rules_of_firewalld()
-        if rules and BRIDGE not in rules and rules != self._refused:
-            is_done = _run("firewall-cmd", _ZONE, f"--add-interface={BRIDGE}")
+        if rules and self._link not in rules and rules != self._refused:
+            is_done = _run("firewall-cmd", _ZONE, f"--add-interface={self._link}")
             self._refused = "" if is_done else rules
 
     def let_through_no_more(self) -> None:
         """Leave them as they were."""
-        for rule in _RULES:
-            if _iptables("-C", rule, is_question=True):
-                _iptables("-D", rule)
-        if BRIDGE in self._rules_of_firewalld():
-            _run("firewall-cmd", _ZONE, f"--remove-interface={BRIDGE}", is_question=True)
+        for family in FAMILIES:
+            for rule in _RULES[self._link, family]:
+                if _iptables(family, "-C", rule, is_question=True):
+                    _iptables(family, "-D", rule)
+        if self._link in self._rules_of_firewalld():
+            _run("firewall-cmd", _ZONE, f"--remove-interface={self._link}", is_question=True)
 
     def _rules_of_firewalld(self) -> str:
         """Return its rules, "" while it does not run."""
@@ -68,8 +79,8 @@ class OtherFirewalls:
         return self._filter.run(f"list {_FIREWALLD}") if is_there else ""
 
 
-def _iptables(action: str, rule: Sequence[str], *, is_question: bool = False) -> bool:
-    return _run("iptables", "-w", str(_SECONDS_MAX), action, *rule, is_question=is_question)
+def _iptables(family: Family, action: str, rule: Sequence[str], *, is_question: bool = False) -> bool:
+    return _run(f"{family.word}tables", "-w", str(_SECONDS_MAX), action, *rule, is_question=is_question)
 
 
 def _run(name: str, *arguments: str, is_question: bool = False) -> bool:

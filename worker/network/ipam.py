@@ -10,6 +10,16 @@ SUBNETS = tuple(
 )
 """Of the node's containers, unless `config.toml` says otherwise: the first that the machine has no use for."""
 
+SUBNET6 = ipaddress.IPv6Network("fd70:7377:6e6f:6465::/64")
+"""Of the containers that have IPv6, the same on every node: it never leaves the machine. The bytes spell "pswnode"."""
+
+GATEWAY6 = "fe80::1"
+
+
+def address6_of(address: str) -> str:
+    """Return the IPv6 address of whoever has `address` on the bridge: it ends in the same four bytes."""
+    return str(SUBNET6.network_address + int(ipaddress.IPv4Address(address)))
+
 
 def gateway_of(subnet: ipaddress.IPv4Network) -> str:
     """Return the bridge's own address: the first of the subnet."""
@@ -31,7 +41,7 @@ def choose_subnet(
 
 def claim(subnet: ipaddress.IPv4Network, taken: Mapping[str, str] | Collection[str]) -> str:
     """Return the lowest free address. Raises ResourceExhausted when the subnet is full."""
-    used = {ipaddress.IPv4Address(a) for a in (taken.values() if isinstance(taken, Mapping) else taken)}
+    used = {ipaddress.IPv4Address(a) for a in (taken.values() if isinstance(taken, Mapping) else taken) if a}
     last = subnet.broadcast_address
     candidate = subnet.network_address + 2
     # The first gap in what is taken: no walk over the whole subnet.

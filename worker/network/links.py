@@ -7,18 +7,18 @@ import time
 from pathlib import Path
 
 from pyswarm.proto.log import get_logger
-from pyswarm.worker.network import namespaces, rtnetlink
+from pyswarm.worker.network import namespaces, routing_switches, rtnetlink
+from pyswarm.worker.network.ipam import GATEWAY6, SUBNET6, address6_of
+from pyswarm.worker.network.joining import PLAIN, Joining
 from pyswarm.worker.network.plan import BRIDGE, hardware_address_of
 from pyswarm.worker.network.rtnetlink import EXISTS, GONE, LOOPBACK_INDEX, Door
 
 log = get_logger(__name__)
 
-_INSIDE = "eth0"
 _INSIDE_INDEX = 1000
 """Chosen by us, so that what follows can be asked in one go; beyond what a kernel's own links of a namespace take."""
 
 _PASSAGE_SECONDS = 2.0
-_LOOK_AGAIN_SECONDS = 0.001
 
 
 class Links:
@@ -43,29 +43,48 @@ class Links:
         index = socket.if_nametoindex(BRIDGE)
         self._door.ask([rtnetlink.link_up(index)])
         self._door.ask([rtnetlink.new_address(index, address, prefix_length)], accept=EXISTS)
-        Path("/proc/sys/net/ipv4/ip_forward").write_text("1")
+        routing_switches.forward_ipv4()
         # Lets the machine itself reach published ports at 127.0.0.1.
-        Path(f"/proc/sys/net/ipv4/conf/{BRIDGE}/route_localnet").write_text("1")
+        routing_switches.set_of_link("ipv4", BRIDGE, route_localnet=1)
+
+    def ensure_ipv6(self) -> None:
+        """Make the bridge the gateway for IPv6 as well; may be repeated. Raises FailedPrecondition without IPv6."""
+        routing_switches.forward_ipv6()
+        routing_switches.set_of_link("ipv6", BRIDGE, accept_ra=0, disable_ipv6=0)
+        index = socket.if_nametoindex(BRIDGE)
+        own = (GATEWAY6, str(SUBNET6.network_address + 1))
+        self._door.ask([rtnetlink.new_address(index, each, SUBNET6.prefixlen) for each in own], accept=EXISTS)
 
     def take_from_bridge(self, address: str, prefix_length: int) -> None:
         """Take an address away from the node's bridge, and the way to its subnet."""
         index = socket.if_nametoindex(BRIDGE)
         self._door.ask([rtnetlink.del_address(index, address, prefix_length)], accept=(errno.EADDRNOTAVAIL,))
 
-    def wire(self, name: str, namespace: Path, address: str, prefix_length: int, gateway: str) -> None:
-        """Make a namespace and join it to the bridge by a pair of links, the inner one `eth0` with `address`.
+    def wire(
+        self, name: str, namespace: Path, address: str, prefix_length: int, gateway: str, joining: Joining = PLAIN
+    ) -> None:
+        """Make a namespace and join it to the bridge by a pair of links, the inner one with `address`.
 
         Once this returns packets pass: one that is lost is sent again only a second later. May be repeated.
         """
         bridge = socket.if_nametoindex(BRIDGE)
         inside = [
             rtnetlink.new_veth(
-                _INSIDE, hardware_address_of(address), index=_INSIDE_INDEX, peer=name, peer_namespace=self._namespace
+                joining.link,
+                hardware_address_of(address),
+                index=_INSIDE_INDEX,
+                peer=name,
+                peer_namespace=self._namespace,
             ),
             rtnetlink.link_up(LOOPBACK_INDEX),
             rtnetlink.new_address(_INSIDE_INDEX, address, prefix_length),
             rtnetlink.default_route(gateway),
         ]
+        if joining.has_ipv6:
+            inside += [
+                rtnetlink.new_address(_INSIDE_INDEX, address6_of(address), SUBNET6.prefixlen),
+                rtnetlink.new_route(rtnetlink.Route("::", 0, link=_INSIDE_INDEX, gateway=GATEWAY6)),
+            ]
 
         def join() -> None:
             with Door() as door:
@@ -73,7 +92,7 @@ class Links:
                 # Beside Docker the kernel has a bridge obey the packet filter's rules itself, also the one that deals a
                 # task's packet for a published port back to the same task.
                 self._door.ask([rtnetlink.port_up(name, bridge=bridge), rtnetlink.port_sends_back(name)])
-                _await_passage((door, _INSIDE), (self._door, name), (self._door, BRIDGE))
+                _await_passage((door, joining.link), (self._door, name), (self._door, BRIDGE))
 
         namespaces.furnish(namespace, join)
 
@@ -82,12 +101,20 @@ class Links:
         self._door.ask([rtnetlink.del_link(name)], accept=GONE)
 
 
+def make_alone(namespace: Path) -> None:
+    """Make a namespace that has its loopback and no other link; may be repeated."""
+
+    def put_up() -> None:
+        with Door() as door:
+            door.ask([rtnetlink.link_up(LOOPBACK_INDEX)])
+
+    namespaces.furnish(namespace, put_up)
+
+
 def _await_passage(*links: tuple[Door, str]) -> None:
     """Return once packets pass all these links. Nothing is wrong with the task if that takes longer than it may."""
     deadline = time.monotonic() + _PASSAGE_SECONDS
     for door, name in links:
-        while not door.carries(name):
-            if time.monotonic() >= deadline:
-                log.warning("a link does not pass packets yet", link=name, seconds=_PASSAGE_SECONDS)
-                return
-            time.sleep(_LOOK_AGAIN_SECONDS)
+        if not door.await_passage(name, deadline=deadline):
+            log.warning("a link does not pass packets yet", link=name, seconds=_PASSAGE_SECONDS)
+            return

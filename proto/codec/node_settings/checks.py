@@ -65,6 +65,12 @@ def _nothing(value: object) -> str:
     return ""
 
 
+def bit(value: object) -> int:
+    if isinstance(value, bool) or not isinstance(value, int) or not 0 <= value < 32:
+        raise ValueError("no bit of a mark")
+    return value
+
+
 def seconds(value: object) -> float:
     if isinstance(value, bool) or not isinstance(value, int | float) or not 0 < value <= SECONDS_MAX:
         raise ValueError("no number of seconds")

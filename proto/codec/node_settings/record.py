@@ -91,6 +91,16 @@ class NodeSettings:
             section="network",
         ),
     ]
+    mesh_mark_bit: Annotated[
+        int,
+        About(
+            checks.bit,
+            4,
+            "a number from 0 to 31",
+            "the one bit of packets' marks that the routing mesh uses, and no other program may; 4 is 0x10",
+            section="network",
+        ),
+    ]
     heartbeat_seconds: Annotated[
         float,
         About(

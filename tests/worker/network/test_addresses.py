@@ -6,6 +6,7 @@ import pytest
 
 from pyswarm.worker.network import addresses as module
 from pyswarm.worker.network.addresses import Addresses
+from pyswarm.worker.network.joining import PLAIN, Joining
 
 
 def test_what_was_given_and_not_taken_back_is_held_again(tmp_path: Path):
@@ -45,3 +46,14 @@ def test_the_file_does_not_grow_for_ever(tmp_path: Path, monkeypatch: pytest.Mon
         addresses.take_back(f"t{number}")
     assert len(file.read_text().splitlines()) <= 12
     assert Addresses(file).held == {"kept": "172.30.0.2"}
+
+
+def test_how_tasks_are_joined_is_kept_beside_what_the_first_release_wrote(tmp_path: Path):
+    file = tmp_path / "network.json"
+    file.write_text('{"t1": "172.30.0.2"}\n{"t2": "172.30.0.3"}\n{"t1": null}')
+    addresses, apart, alone = Addresses(file), Joining(link="eth1", is_apart=True), Joining(link="")
+    addresses.give("t3", "172.30.0.2", apart)
+    addresses.give("t4", "", alone)
+    for again in (Addresses(file), Addresses(file)):
+        assert again.held == {"t2": "172.30.0.3", "t3": "172.30.0.2", "t4": ""}
+        assert [again.joining_of(task_id) for task_id in again.held] == [PLAIN, apart, alone]

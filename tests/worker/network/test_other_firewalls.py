@@ -83,10 +83,10 @@ def test_ports_answer_again_after_the_machines_own_rules_were_loaded_anew(machin
             await network.attach("t1")
             await network.publish("t1", [("tcp", 8080, 80)])
             machine.nft("flush", "ruleset")
-            await eventually(lambda: "dport 8080 dnat to 172.30.0.2:80" in machine.nft("list", "ruleset"))
+            await eventually(lambda: "tcp . 8080 : 172.30.0.2 . 80" in machine.nft("list", "ruleset"))
             await network.remove_everything()
             # It looks once more.
-            await network._run(network._restore_rules)
+            await network.look()
             assert "pyswarm" not in machine.nft("list", "ruleset"), "not after the node has left its cluster"
 
     machine.run(lambda: asyncio.run(story()))

@@ -9,13 +9,8 @@ from hypothesis import strategies as st
 from pyswarm.proto.errors import ResourceExhausted
 from pyswarm.worker.network.conversation import Conversation
 from pyswarm.worker.network.ipam import SUBNETS, choose_subnet, claim, gateway_of
-from pyswarm.worker.network.plan import (
-    Published,
-    hardware_address_of,
-    host_link,
-    is_astray,
-    ruleset,
-)
+from pyswarm.worker.network.plan import IPV4, hardware_address_of, host_link
+from pyswarm.worker.network.ports import OpenPorts, Target, is_astray, opened, table_of
 from pyswarm.worker.network.routes import parse
 
 SUBNET = ipaddress.IPv4Network("172.30.0.0/16")
@@ -54,16 +49,22 @@ def test_containers_get_a_subnet_that_hides_nothing_the_machine_can_reach():
     assert choose_subnet(None, SUBNETS) == SUBNET, "none is better"
 
 
-def test_one_task_gets_the_port_and_several_share_it_in_turn():
-    one = ruleset([SUBNET], [Published("tcp", 8080, "172.30.0.2", 80)])
-    assert one.count("tcp dport 8080 dnat ip to 172.30.0.2:80") == 2, "for others, and for the machine itself"
-    two = ruleset([SUBNET], [Published("tcp", 8080, "172.30.0.3", 80), Published("tcp", 8080, "172.30.0.2", 80)])
-    assert "numgen inc mod 2 map { 0 : 172.30.0.2 . 80, 1 : 172.30.0.3 . 80 }" in two
+def test_a_port_that_opens_costs_one_line_however_many_are_open():
+    ports = OpenPorts()
+    ports.change(gone=frozenset(), come=opened([("tcp", n, n) for n in range(1, 2000)], "172.30.0.2", has_ipv6=False))
+    script = ports.change(gone=frozenset(), come=opened([("tcp", 8080, 80)], "172.30.0.3", has_ipv6=False))
+    assert script == "add element ip pyswarm single { tcp . 8080 : 172.30.0.3 . 80 }\n"
 
 
 def test_the_same_ports_make_the_same_rules_in_any_order():
-    ports = [Published("udp", 53, "172.30.0.4", 53), Published("tcp", 80, "172.30.0.2", 80)]
-    assert ruleset([SUBNET], ports) == ruleset([SUBNET], reversed(ports))
+    def rules(addresses: str) -> str:
+        ports = OpenPorts()
+        for last in addresses:
+            come = opened([("udp", 53, 53), ("tcp", 80 + int(last), 80)], f"172.30.0.{last}", has_ipv6=False)
+            ports.change(gone=frozenset(), come=come)
+        return ports.whole(table_of(IPV4), IPV4, "")
+
+    assert rules("234") == rules("432")
 
 
 def test_names_fit_the_kernel_and_addresses_stay():
@@ -85,5 +86,5 @@ def test_names_fit_the_kernel_and_addresses_stay():
     ],
 )
 def test_a_conversation_over_udp_is_astray_when_no_task_that_has_the_port_hears_it(conversation, astray):
-    published = [Published("udp", 53, "172.30.0.2", 5353), Published("tcp", 99, "172.30.0.2", 5353)]
-    assert is_astray(conversation, published, [SUBNET], {"10.0.0.1"}) is astray
+    targets = [Target("172.30.0.2", 5353)] if conversation.port == 53 else []
+    assert is_astray(conversation, targets, [SUBNET], "10.0.0.1".__eq__) is astray

@@ -11,7 +11,7 @@ create table netdev pyswarm_trial
 add chain netdev pyswarm_trial out { type filter hook egress device "lo" priority 0; }
 create table netdev pyswarm_trial
 """
-"""The last line fails everywhere, so nothing comes into force; nft quotes each line that was refused."""
+"""The last line fails everywhere, so nothing comes into force; nft has an error for each line that was refused."""
 
 
 @cache
@@ -26,6 +26,6 @@ def lacks() -> str:
     except FailedPrecondition as error:
         return error.message
     except (Internal, OSError) as error:
-        if "egress" in str(error) or "exists" not in str(error):
+        if str(error).count("Error:") != 1 or "exists" not in str(error):
             return "nftables has no egress hook here, which takes Linux 5.16 and nft 1.0.1"
     return ""

@@ -1,0 +1,248 @@
+"""Machines that are namespaces, each with a `NodeNetwork`, on a switch that is their client's: for the mesh's tests.
+
+Machine n is 10.9.0.n and fd09::n, has a strict `rp_filter` and no default route. The client is 10.9.0.100, fd09::100.
+"""
+
+import asyncio
+import socket
+import subprocess
+import threading
+from collections.abc import Coroutine, Iterable, Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import Any, TypeVar
+
+from lib.network_machine import Machine
+
+from pyswarm.proto.model.network_views import MeshNews, OwnPlace, Peer, Share
+from pyswarm.proto.model.networks import DataPath
+from pyswarm.worker.network import namespaces, rtnetlink
+from pyswarm.worker.network.node_network import PLAIN, Joining, NodeNetwork, Ports
+from pyswarm.worker.network.views import News, Views, after
+
+T = TypeVar("T")
+
+CLIENT, CLIENT6 = "10.9.0.100", "fd09::100"
+ANSWER_SECONDS = 10.0
+SILENCE_SECONDS = 0.1
+"""For what is not to be answered: an answer takes microseconds, as the kernel gives it in the sender's own time."""
+
+
+def ip_batch(namespace: Path, *lines: str) -> None:
+    command = ["nsenter", f"--net={namespace}", "ip", "-batch", "-"]
+    subprocess.run(command, input="\n".join(lines), text=True, check=True)
+
+
+def set_switch(namespace: Path, name: str, value: int) -> None:
+    namespaces.within(namespace, lambda: Path("/proc/sys/net", name).write_text(str(value)))
+
+
+def socket_in(namespace: Path, address: str, kind: int = socket.SOCK_STREAM, *, port: int = 0) -> socket.socket:
+    """Return a socket of the family of `address`; it may share its `port`."""
+    made = namespaces.within(
+        namespace, lambda: socket.socket(socket.AF_INET6 if ":" in address else socket.AF_INET, kind)
+    )
+    made.settimeout(ANSWER_SECONDS)
+    if port:
+        made.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        made.bind(("", port))
+    return made
+
+
+def connect(namespace: Path, address: str, port: int, *, source_port: int = 0) -> tuple[socket.socket, str, str]:
+    """Return a connection to a `Program`, which that is, and whom it sees."""
+    connection = socket_in(namespace, address, port=source_port)
+    try:
+        connection.connect((address, port))
+        name, seen = connection.recv(200).decode().split()
+    except BaseException:
+        connection.close()
+        raise
+    return connection, name, seen
+
+
+def ask(namespace: Path, address: str, port: int, kind: int = socket.SOCK_STREAM) -> tuple[str, str]:
+    """Return which `Program` answers, and whom it sees."""
+    if kind == socket.SOCK_DGRAM:
+        with socket_in(namespace, address, kind) as client:
+            client.connect((address, port))
+            return say(client)
+    connection, name, seen = connect(namespace, address, port)
+    connection.close()
+    return name, seen
+
+
+def say(client: socket.socket) -> tuple[str, str]:
+    """Return which `Program` answers a connected UDP socket, and whom it sees."""
+    client.send(b"?")
+    name, seen, _ = client.recv(200).decode().split()
+    return name, seen
+
+
+def echoes(connection: socket.socket, size: int = 1) -> bool:
+    connection.sendall(b"x" * size)
+    while size and (got := connection.recv(size)):
+        size -= len(got)
+    return not size
+
+
+def reaches(namespace: Path, address: str, port: int) -> bool:
+    with socket_in(namespace, address) as client:
+        client.settimeout(SILENCE_SECONDS)
+        return client.connect_ex((address, port)) == 0
+
+
+class Program:
+    """Listens on port 80 of a namespace, TCP and UDP: says its name and whom it sees, and echoes."""
+
+    def __init__(self, name: str, namespace: Path) -> None:
+        self.name, self.namespace = name, namespace
+        self._tcp, self._udp = (
+            socket_in(namespace, "::", kind, port=80) for kind in (socket.SOCK_STREAM, socket.SOCK_DGRAM)
+        )
+        self._tcp.listen(128)
+        self._sockets = [self._tcp, self._udp]
+        self._threads = [threading.Thread(target=serve) for serve in (self._accept, self._answer)]
+        for each, thread in zip(self._sockets, self._threads, strict=True):
+            each.settimeout(None)
+            thread.start()
+
+    def end(self) -> None:
+        for each in self._sockets:
+            with suppress(OSError):  # one that is not connected says so, and wakes its reader all the same
+                each.shutdown(socket.SHUT_RDWR)
+        for thread in self._threads:
+            thread.join()
+        for each in self._sockets:
+            each.close()
+
+    def _accept(self) -> None:
+        with suppress(OSError):  # it is ended
+            while True:
+                connection, client = self._tcp.accept()
+                self._sockets.append(connection)
+                thread = threading.Thread(target=self._echo, args=(connection, client[0]))
+                thread.start()
+                self._threads.append(thread)
+
+    def _echo(self, connection: socket.socket, client: str) -> None:
+        with connection, suppress(OSError):  # the client is gone
+            connection.sendall(self._greeting(client))
+            while got := connection.recv(65536):
+                connection.sendall(got)
+
+    def _answer(self) -> None:
+        while (got := self._udp.recvfrom(65536))[0]:
+            self._udp.sendto(self._greeting(got[1][0]) + b" " + got[0], got[1])
+
+    def _greeting(self, client: str) -> bytes:
+        return f"{self.name} {client.removeprefix('::ffff:')}".encode()
+
+
+class Node:
+    """One machine and its worker's network. Methods return when that has done what they say."""
+
+    def __init__(self, directory: Path, number: int, *, mtu: int = 1500) -> None:
+        self.number, self.address, self.address6 = number, f"10.9.0.{number}", f"fd09::{number}"
+        self.peer = Peer(number, f"n{number}", self.address, mtu)
+        self.directory = directory
+        self.machine = Machine(directory / "machine")
+        self.path = self.machine.path
+        self.views = Views()
+        self.programs: dict[str, Program] = {}
+        self._ports: dict[str, Ports] = {}
+        self.network = self._network()
+
+    def do(self, step: Coroutine[Any, Any, T]) -> T:
+        return self.machine.run(lambda: asyncio.run(step))
+
+    def run_task(self, name: str, ports: Ports = (), joining: Joining = PLAIN) -> Program:
+        self.programs[name] = Program(name, self.do(self.network.attach(name, joining)).namespace)
+        self.publish(name, ports)
+        return self.programs[name]
+
+    def publish(self, name: str, ports: Ports) -> None:
+        self._ports[name] = ports
+        self.do(self.network.publish(name, ports) if ports else self.network.unpublish(name))
+
+    def end_task(self, name: str) -> None:
+        self.programs.pop(name).end()
+        del self._ports[name]
+        self.do(self.network.detach(name))
+
+    def tell(self, news: News) -> None:
+        self.views, changes = after(self.views, [news])
+        self.do(self.network.follow(self.views, changes))
+
+    def look(self) -> None:
+        """Do once what `keep` does."""
+        self.do(self.network.look())
+
+    def restart(self, **settings: Any) -> None:
+        self.do(self.network.close())
+        self.network = self._network(**settings)
+        self.do(self.network.start(self._ports))
+        self.do(self.network.converge(self.views))
+
+    def end(self) -> None:
+        for program in self.programs.values():
+            program.end()
+        self.do(self.network.remove_everything())
+        self.do(self.network.close())
+        namespaces.remove(self.path)
+
+    def _network(self, **settings: Any) -> NodeNetwork:
+        return NodeNetwork(
+            state_file=self.directory / "network.json",
+            namespaces_directory=self.directory / "netns",
+            data_path=DataPath(self.address, self.peer.mtu),
+            **settings,
+        )
+
+
+class Machines:
+    """One node for each of `mtus`, its uplink's. Bridges of odd nodes pass the packet filter, as beside Docker."""
+
+    def __init__(self, directory: Path, mtus: Sequence[int]) -> None:
+        self.client = directory / "client"
+        self.nodes = [Node(directory / f"n{n}", n, mtu=mtu) for n, mtu in enumerate(mtus, start=1)]
+        namespaces.furnish(self.client, lambda: None)
+        lines = ["link add name switch address 02:00:00:00:00:64 mtu 1500 up type bridge", "link set lo up"]
+        lines += [f"address add {CLIENT}/24 dev switch", f"address add {CLIENT6}/64 dev switch nodad"]
+        for node in self.nodes:
+            node.machine.run(lambda: None)
+            pair = f"mtu {node.peer.mtu} type veth peer name uplink mtu {node.peer.mtu} netns {node.path}"
+            lines += [f"link add to{node.number} {pair}", f"link set to{node.number} master switch up"]
+        ip_batch(self.client, *lines, "link set switch mtu 1499", "link set switch mtu 1500")
+        for node in self.nodes:
+            self._plug_in(node)
+
+    def tell(self, *shares: Share, peers: Iterable[Peer] = (), gone_peers: Iterable[int] = ()) -> None:
+        """Tell all nodes what has changed of the mesh."""
+        for node in self.nodes:
+            node.tell(News(mesh=(MeshNews(False, shares, tuple(peers), tuple(gone_peers)),)))
+
+    def tell_whole(self, *shares: Share) -> None:
+        """Tell all nodes that they are entries, and that these are all shares."""
+        mesh = MeshNews(True, shares, tuple(node.peer for node in self.nodes))
+        for node in self.nodes:
+            node.tell(News(place=OwnPlace(node.number, 4789, is_entry=True), mesh=(mesh,)))
+
+    def end(self) -> None:
+        for node in self.nodes:
+            node.end()
+        namespaces.remove(self.client)
+
+    def _plug_in(self, node: Node) -> None:
+        set_switch(node.path, "ipv4/conf/all/rp_filter", 1)
+        set_switch(node.path, "ipv6/conf/uplink/accept_dad", 0)
+        with suppress(FileNotFoundError):  # a kernel whose bridges never do
+            for version in ("ip", "ip6"):
+                set_switch(node.path, f"bridge/bridge-nf-call-{version}tables", node.number % 2)
+        addresses = [f"address add {node.address}/24 dev uplink", f"address add {node.address6}/64 dev uplink nodad"]
+        ip_batch(node.path, "link set lo up", *addresses, "link set uplink up")
+        for namespace, link in ((node.path, "uplink"), (self.client, f"to{node.number}"), (self.client, "switch")):
+            with namespaces.within(namespace, rtnetlink.Door) as door:
+                while not door.carries(link):
+                    pass  # the kernel looks after a link when it comes to it, and drops packets until then
+        node.do(node.network.start({}))

@@ -1,0 +1,124 @@
+"""What an entry deals to whom, and the scripts that tell the tables, as values."""
+
+import re
+from collections import Counter
+
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from pyswarm.proto.model.network_views import MeshNews, OwnPlace, Peer, Share
+from pyswarm.proto.model.networks import DataPath
+from pyswarm.worker.network.mesh.picture import Picture
+from pyswarm.worker.network.mesh.rules import table_of
+from pyswarm.worker.network.mesh.ways import NUMBER_MAX, ends_of, way
+from pyswarm.worker.network.plan import FAMILIES, IPV4
+from pyswarm.worker.network.ports import Port
+from pyswarm.worker.network.views import News, Views, after
+
+OWN = 1
+
+
+class Entry:
+    """A picture, and tables for IPv4 that refuse what the kernel's would."""
+
+    def __init__(self) -> None:
+        self.picture = Picture(OwnPlace(OWN, 4789, is_entry=True), DataPath("10.0.0.1", 1500), can_ipv6=False)
+        self.views = Views()
+        self.tables = Tables()
+
+    def tell(self, news: MeshNews) -> str:
+        self.views, changes = after(self.views, [News(mesh=(news,))])
+        self.picture.take(changes.shares, changes.mesh_peers)
+        return self.picture.slots.script()
+
+
+class Tables:
+    def __init__(self) -> None:
+        self.maps: dict[str, dict[str, str]] = {"ports": {}, "holders": {}}
+        self.chains: set[str] = set()
+
+    def run(self, script: str) -> "Tables":
+        for verb, kind, name, rest in re.findall(r"^(add|delete) (element|chain) ip \S+ (\S+)(.*)$", script, re.M):
+            if kind == "chain":
+                assert (name in self.chains) == (verb == "delete")
+                assert f"goto {name}" not in self.maps["ports"].values()
+                self.chains ^= {name}
+                continue
+            for key, _, value in (element.partition(" : ") for element in rest.strip(" {}").split(", ")):
+                assert (self.maps[name].pop(key, None) is not None) == (verb == "delete")
+                if verb == "add":
+                    assert name != "ports" or value.removeprefix("goto ") in self.chains
+                    self.maps[name][key] = value
+        return self
+
+    def dealt(self, port: int) -> Counter[int]:
+        size = int(self.maps["ports"].get(f"tcp . {port}", "_0").rpartition("_")[2])
+        ways = (self.maps["holders"].get(f"tcp . {port} . {slot}") for slot in range(size))
+        return Counter(ends_of(address)[1] if address else OWN for address in ways)
+
+
+def peer(number: int, mtu: int = 1500) -> Peer:
+    return Peer(number, f"n{number}", f"10.0.{number // 256}.{number % 256}", mtu)
+
+
+_PORTS, _NODES = st.integers(80, 82), st.integers(1, 4)
+_STEPS = st.tuples(
+    st.builds(
+        MeshNews,
+        is_whole=st.booleans(),
+        shares=st.lists(st.builds(Share, st.just("tcp"), _PORTS, _NODES, st.integers(0, 4)), max_size=4).map(tuple),
+        peers=st.lists(_NODES.map(peer), max_size=3).map(tuple),
+        gone_peers=st.lists(_NODES, max_size=1).map(tuple),
+    ),
+    st.dictionaries(_PORTS, st.integers(0, 3), max_size=2),
+    st.sets(_PORTS, max_size=1),
+)
+
+
+@settings(max_examples=60)
+@given(st.lists(_STEPS, max_size=6))
+def test_after_any_changes_each_task_has_one_slot_and_the_tables_are_as_if_written_anew(steps):
+    entry, own = Entry(), {}
+    for news, opened, taken in steps:
+        own |= opened
+        for port, tasks in opened.items():
+            entry.picture.count_own(Port(IPV4, "tcp", port), tasks)
+        entry.tables.run(entry.tell(news))
+        entry.picture.leave_out({("tcp", port) for port in taken})
+        entry.tables.run(entry.picture.slots.script())
+        mesh = entry.views.mesh
+        for port in range(80, 83):
+            shares = (s for s in mesh.shares.values() if s.port == port and s.node_number in mesh.peers)
+            others = Counter({share.node_number: share.tasks for share in shares if share.node_number != OWN})
+            expected = others + Counter({OWN: own.get(port, 0)}) if others and port not in taken else Counter()
+            assert entry.tables.dealt(port) == expected
+        anew = Tables().run(entry.picture.slots.whole(table_of(IPV4), IPV4, ""))
+        assert (anew.maps, anew.chains) == (entry.tables.maps, entry.tables.chains)
+
+
+def test_one_task_fewer_costs_the_same_lines_among_thousands_of_ports_and_nodes():
+    def lines(size: int) -> int:
+        entry, nodes = Entry(), range(2, size + 2)
+        shares = [Share("tcp", port, node, 1) for node in nodes for port in (80, 1000 + node)]
+        entry.tell(MeshNews(True, tuple(shares), tuple(map(peer, nodes))))
+        return len(entry.tell(MeshNews(shares=(Share("tcp", 80, 2, 0),))).split())
+
+    assert lines(2000) == lines(20)
+
+
+@given(st.sampled_from(FAMILIES), st.integers(1, NUMBER_MAX), st.integers(1, NUMBER_MAX))
+def test_a_way_names_both_of_its_nodes(family, entry, node):
+    assert ends_of(way(family, entry=entry, node=node)) == (entry, node)
+    assert ends_of("172.30.0.2") is ends_of("fd09::1") is None
+
+
+def test_the_device_takes_what_the_smallest_uplink_takes():
+    entry = Entry()
+    entry.tell(MeshNews(True, (), (peer(2, 9000), peer(3, 1400), peer(4, 0))))
+    assert entry.picture.mtu == 1350
+    entry.tell(MeshNews(gone_peers=(3,)))
+    assert entry.picture.mtu == 1450
+
+
+def test_a_protocol_that_is_none_gets_into_no_script():
+    assert Entry().tell(MeshNews(True, (Share("tcp; flush ruleset", 80, 2, 1),), (peer(2),))) == ""

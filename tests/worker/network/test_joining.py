@@ -1,0 +1,170 @@
+"""The ways in which a container is joined to its machine, on a real kernel.
+
+Of the two machines one has its bridge pass the packet filter, as beside Docker. Each worker has been restarted.
+"""
+
+import socket
+from collections.abc import Iterator
+from itertools import permutations
+from pathlib import Path
+
+import pytest
+from lib.mesh_machines import CLIENT, CLIENT6, Machines, Node, Program, ask, ip_batch, reaches, socket_in
+
+from pyswarm.proto.errors import AlreadyExists, InvalidArgument
+from pyswarm.worker.network import namespaces
+from pyswarm.worker.network.ipam import address6_of
+from pyswarm.worker.network.node_network import Joining
+
+pytestmark = pytest.mark.kernel
+
+TASKS = {
+    "plain": Joining(),
+    "six": Joining(has_ipv6=True),
+    "apart": Joining(link="eth2", is_apart=True, has_ipv6=True),
+    "internal": Joining(link="eth1", is_apart=True, has_ipv6=True, may_call_out=False),
+}
+PORTS = {name: port for port, name in enumerate(TASKS, start=8000)}
+
+
+@pytest.fixture(scope="module")
+def machines(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Machines]:
+    made = Machines(tmp_path_factory.mktemp("joining"), (1500, 1500))
+    world = Program("world", made.client)
+    try:
+        for node in made.nodes:
+            for name, joining in TASKS.items():
+                node.run_task(name, [("tcp", PORTS[name], 80)], joining)
+            node.restart()
+        yield made
+    finally:
+        world.end()
+        made.end()
+
+
+@pytest.fixture(params=[pytest.param(0, id="filtered bridge"), pytest.param(1, id="bridge")])
+def node(machines: Machines, request: pytest.FixtureRequest) -> Node:
+    return machines.nodes[request.param]
+
+
+def _met(node: Node, names: list[str]) -> set[tuple[str, str, int]]:
+    """Return who hears whom over which version of IP. Each sends a datagram to each, and then the machine does."""
+    ears = {name: socket_in(node.programs[name].namespace, "::", socket.SOCK_DGRAM, port=81) for name in names}
+    found = set()
+    for one, other in permutations(names, 2):
+        address = node.network.address_of(other)
+        for version, to in ((4, address), (6, address6_of(address))):
+            if version == 4 or (TASKS[one].has_ipv6 and TASKS[other].has_ipv6):
+                with socket_in(node.programs[one].namespace, to, socket.SOCK_DGRAM) as mouth:
+                    mouth.sendto(f"{one} {version}".encode(), (to, 81))
+    for name, ear in ears.items():
+        with ear, socket_in(node.path, "", socket.SOCK_DGRAM) as machine:
+            machine.sendto(b"over 4", (node.network.address_of(name), 81))
+            while (said := ear.recv(100).decode().split())[0] != "over":
+                found.add((said[0], name, int(said[1])))
+    return found
+
+
+def test_containers_that_are_apart_meet_no_other_on_the_bridge_nor_by_way_of_the_gateway(node: Node):
+    neighbours = {("plain", "six", 4), ("six", "plain", 4)}
+    assert _met(node, list(TASKS)) == neighbours
+    for verb in ("add", "del"):
+        for name, joining in TASKS.items():
+            routes = ["172.30.0.0/24 via 172.30.0.1"]
+            routes += [f"{address6_of('172.30.0.0')}/120 via fe80::1 dev {joining.link}"] * joining.has_ipv6
+            ip_batch(node.programs[name].namespace, *(f"route {verb} {route}" for route in routes))
+        if verb == "add":
+            assert _met(node, list(TASKS)) == neighbours
+
+
+def test_a_container_that_knows_the_hardware_address_of_one_that_is_apart_does_not_reach_it(node: Node):
+    ip_batch(node.programs["plain"].namespace, "neighbour replace 172.30.0.4 lladdr 02:42:ac:1e:00:04 dev eth0")
+    ip_batch(node.programs["apart"].namespace, "neighbour replace 172.30.0.2 lladdr 02:42:ac:1e:00:02 dev eth2")
+    assert _met(node, ["plain", "apart"]) == set()
+
+
+def test_published_ports_work_from_and_to_containers_that_are_apart(machines: Machines, node: Node):
+    for name, port in PORTS.items():
+        for caller in ("plain", "six", "apart"):
+            assert ask(node.programs[caller].namespace, node.address, port)[0] == name
+        assert ask(node.path, "127.0.0.1", port)[0] == name
+        assert ask(machines.client, node.address, port) == (name, CLIENT)
+        if TASKS[name].has_ipv6:
+            assert ask(machines.client, node.address6, port) == (name, CLIENT6)
+            assert ask(node.programs["apart"].namespace, node.address6, port)[0] == name
+
+
+def test_containers_call_the_world_under_the_machines_addresses(node: Node):
+    inside = node.programs["apart"].namespace
+    assert ask(inside, CLIENT, 80) == ("world", node.address)
+    assert ask(inside, CLIENT6, 80) == ("world", node.address6)
+
+
+def test_a_container_that_may_not_call_out_begins_nothing(node: Node):
+    inside, machine = node.programs["internal"].namespace, Program("machine", node.path)
+    try:
+        for address, port in ((CLIENT, 80), (CLIENT6, 80), ("172.30.0.1", 80), (node.address, PORTS["plain"])):
+            assert not reaches(inside, address, port), address
+    finally:
+        machine.end()
+
+
+def test_the_link_to_the_gateway_has_the_name_that_is_asked_for(node: Node):
+    """It comes after those to networks, so that eth0 is the first network whatever is published."""
+    assert "default via 172.30.0.1 dev eth2" in node.machine.ip("route", namespace=node.programs["apart"].namespace)
+
+
+def test_forwarding_ipv6_does_not_cost_the_machine_its_routers_advertisements(machines: Machines):
+    def accepts(link: str) -> str:
+        return machines.nodes[0].machine.run(Path(f"/proc/sys/net/ipv6/conf/{link}/accept_ra").read_text).strip()
+
+    assert (accepts("uplink"), accepts("pyswarm0")) == ("2", "0")
+
+
+def test_a_container_without_a_link_has_its_loopback_alone_until_it_is_given_one(machines: Machines):
+    node = machines.nodes[0]
+    attachment = node.do(node.network.attach("none", Joining(link="")))
+    assert (attachment.address, attachment.gateway) == ("", "")
+    assert node.machine.ip("-brief", "-4", "address", namespace=attachment.namespace).split()[::2] == [
+        "lo",
+        "127.0.0.1/8",
+    ]
+    node.run_task("none", [("tcp", 8100, 80)], Joining(link=""))
+    node.restart()
+    assert namespaces.is_pinned(attachment.namespace)
+    node.do(node.network.attach("none", Joining(link="eth1", is_apart=True)))
+    assert ask(machines.client, node.address, 8100)[0] == "none"
+    node.end_task("none")
+    assert not attachment.namespace.exists()
+
+
+def test_the_next_owner_of_an_address_is_not_kept_apart(machines: Machines):
+    node = machines.nodes[1]
+    node.run_task("first", (), TASKS["internal"])
+    address = node.network.address_of("first")
+    node.end_task("first")
+    inside = node.run_task("next").namespace
+    assert ask(node.programs["plain"].namespace, address, 80)[0] == "next"
+    assert ask(inside, CLIENT, 80)[0] == "world"
+    node.end_task("next")
+
+
+def test_tasks_that_share_a_port_get_connections_in_turn(machines: Machines):
+    node = machines.nodes[1]
+    for count, name in enumerate("abc", start=1):
+        node.run_task(name, [("tcp", 8101, 80)])
+        assert sorted(ask(machines.client, node.address, 8101)[0] for _ in range(count)) == list("abc"[:count])
+    for name in "abc":
+        node.end_task(name)
+    assert "8101" not in node.machine.nft("list", "ruleset")
+
+
+def test_bad_requests_are_refused_with_nothing_done(machines: Machines):
+    node = machines.nodes[0]
+    with pytest.raises(InvalidArgument, match="link cannot be called"):
+        node.do(node.network.attach('a"b', TASKS["apart"]))
+    assert not node.network.namespace_of('a"b').exists()
+    with socket_in(node.path, "", port=8102) as process:
+        process.listen()
+        with pytest.raises(AlreadyExists, match="8102/tcp"):
+            node.do(node.network.check([("tcp", 8102, 80)]))

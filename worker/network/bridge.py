@@ -1,0 +1,81 @@
+"""The bridge's subnets, and the wires of containers to it. Methods block for a moment: call them from one thread."""
+
+from collections.abc import Collection, Sequence
+from ipaddress import IPv4Address, IPv4Network
+from pathlib import Path
+
+from pyswarm.proto.log import get_logger
+from pyswarm.worker.network import namespaces
+from pyswarm.worker.network.ipam import SUBNETS, choose_subnet, gateway_of
+from pyswarm.worker.network.joining import Joining
+from pyswarm.worker.network.links import Links, make_alone
+from pyswarm.worker.network.plan import BRIDGE, host_link
+from pyswarm.worker.network.routes import Route, routes
+
+log = get_logger(__name__)
+
+
+class Bridge:
+    """Made, or taken over, in the namespace of the calling thread. `subnet` None: one that hides nothing."""
+
+    def __init__(self, directory: Path, subnet: IPv4Network | None) -> None:
+        directory.mkdir(parents=True, exist_ok=True)
+        self._directory = directory
+        self._links = Links()
+        self._has_ipv6 = False
+        self.subnet = subnet or _subnet_beside(routes())
+        self._links.ensure_bridge(gateway_of(self.subnet), self.subnet.prefixlen)
+        self.subnets = frozenset(route.network for route in routes() if route.link == BRIDGE) | {self.subnet}
+        """That one, and those from before the setting was another one, for as long as tasks have addresses in them."""
+
+    def subnet_of(self, address: str) -> IPv4Network | None:
+        """Return the subnet that an address is in, the present one before others."""
+        found = (subnet for subnet in (self.subnet, *self.subnets) if IPv4Address(address) in subnet)
+        return next(found, None)
+
+    def ensure_ipv6(self) -> None:
+        """Raises FailedPrecondition when the kernel has none."""
+        if not self._has_ipv6:
+            self._links.ensure_ipv6()
+            self._has_ipv6 = True
+
+    def wire(self, task_id: str, address: str, joining: Joining) -> None:
+        """Make a task's namespace and what joins it to the bridge; may be repeated."""
+        namespace = self._directory / task_id
+        if not joining.link:
+            make_alone(namespace)
+            return
+        subnet = self.subnet_of(address)
+        assert subnet is not None, "an address is claimed in the present subnet"
+        self._links.wire(host_link(task_id), namespace, address, subnet.prefixlen, gateway_of(subnet), joining)
+
+    def cut(self, task_id: str) -> None:
+        """Take a task's wire away; its namespace stays."""
+        self._links.cut(host_link(task_id))
+
+    def unwire(self, task_id: str) -> None:
+        self.cut(task_id)
+        namespaces.remove(self._directory / task_id)
+
+    def leave_subnets_without(self, addresses: Collection[str]) -> bool:
+        """Give up former ones that hold none of these: the machine may have a use for them. Return whether any went."""
+        former = self.subnets - {self.subnet, *(self.subnet_of(address) for address in addresses if address)}
+        for subnet in former:
+            self._links.take_from_bridge(gateway_of(subnet), subnet.prefixlen)
+            log.info("containers have left the subnet they had before", subnet=subnet)
+        self.subnets -= former
+        return bool(former)
+
+    def remove(self) -> None:
+        self._links.cut(BRIDGE)
+
+    def close(self) -> None:
+        self._links.close()
+
+
+def _subnet_beside(present: Sequence[Route]) -> IPv4Network:
+    own = next((route.network for route in present if route.link == BRIDGE), None)
+    subnet = choose_subnet(own, [route.network for route in present])
+    if subnet != SUBNETS[0]:
+        log.info("containers have another subnet: the machine has a route into the usual one", subnet=subnet)
+    return subnet

@@ -1,0 +1,125 @@
+"""Keep the tables of the bridge in step: published ports, masquerading, fences, and what other firewalls let through.
+
+Methods block for a moment: call them from one thread. What the tables say is in plan.py, ports.py and fence.py.
+"""
+
+from collections.abc import Callable, Mapping
+from functools import partial
+from ipaddress import IPv4Network
+from pathlib import Path
+
+from pyswarm.proto.codec.name_servers import loopback_resolver
+from pyswarm.proto.errors import Internal
+from pyswarm.proto.log import get_logger
+from pyswarm.worker.network import fence, plan, ports, scripts
+from pyswarm.worker.network.fence import Fenced
+from pyswarm.worker.network.forwarding import OtherFirewalls
+from pyswarm.worker.network.nft import PacketFilter
+from pyswarm.worker.network.plan import BRIDGE, FAMILIES, IPV4, Family
+from pyswarm.worker.network.ports import Opened, OpenPorts
+from pyswarm.worker.network.scripts import Table
+
+log = get_logger(__name__)
+
+_ALL = (*map(ports.table_of, FAMILIES), *fence.TABLES)
+
+
+class BridgeRules:
+    """The tables for IPv6 and for fences are there from the first container that needs them until the next start."""
+
+    def __init__(
+        self, packet_filter: PacketFilter, *, subnets: Callable[[], frozenset[IPv4Network]], resolver_file: Path
+    ) -> None:
+        self.open_ports = OpenPorts()
+        self.families: tuple[Family, ...] = (IPV4,)
+        self._filter = packet_filter
+        self._others = OtherFirewalls(packet_filter, BRIDGE)
+        self._subnets = subnets
+        self._resolver_file = resolver_file
+        self._resolver = ""
+        """Where on the machine's loopback containers' questions for names are led, by the rules in force."""
+        self._fenced: dict[str, Fenced] = {}
+        self._has_fences = False
+        self._is_in_doubt = True
+
+    def start(self, opened: Opened, fenced: Mapping[str, Fenced], *, has_ipv6: bool) -> None:
+        """Put rules in the place of a predecessor's that hold the same ports, so that nobody is interrupted."""
+        self.open_ports.change(gone=frozenset(), come=opened)
+        self._fenced, self._has_fences = dict(fenced), bool(fenced)
+        self.families = FAMILIES if has_ipv6 else (IPV4,)
+        self._others.let_through(self.families)
+        self.write_anew()
+
+    def ensure_ipv6(self) -> None:
+        if self.families != FAMILIES:
+            self.families = FAMILIES
+            self._others.let_through(self.families)
+            self.write_anew()
+
+    def change_ports(self, *, gone: Opened, come: Opened) -> None:
+        self._run(self.open_ports.change(gone=gone, come=come))
+
+    def fence(self, task_id: str, fenced: Fenced | None) -> None:
+        """Have the rules name a container in this way, or with None no longer."""
+        had = self._fenced.pop(task_id, None)
+        if fenced is not None:
+            self._fenced[task_id] = fenced
+            self._is_in_doubt |= not self._has_fences
+            self._has_fences = True
+        if had != fenced:
+            self._run(fence.change(gone=had, come=fenced))
+
+    def write_anew(self) -> None:
+        """Replace all tables."""
+        self._is_in_doubt, self._resolver = True, self._machines_resolver()
+        listed, wanted = self._filter.run("list tables"), self._wanted()
+        steps = [step for table, whole in wanted.items() for step in scripts.replacement(table, whole, listed)]
+        steps.append(scripts.removal_for_good([table for table in _ALL if table not in wanted], listed))
+        for step in filter(None, steps):
+            self._filter.run(step)
+        self._is_in_doubt = False
+
+    def look(self, *, have_rules_changed: bool) -> bool:
+        """Restore what others have removed, and follow the machine to another resolver; return whether it did."""
+        is_stale = self._is_in_doubt or self._machines_resolver() != self._resolver
+        if have_rules_changed:
+            listed = self._filter.run("list tables")
+            if not all(scripts.is_among(table, listed) for table in self._wanted()):
+                log.warning("somebody has removed the node's rules: they are set up again")
+                is_stale = True
+        if is_stale:
+            self.write_anew()
+        if have_rules_changed:
+            self._others.let_through(self.families)
+        return is_stale
+
+    def remove_everything(self) -> None:
+        if script := scripts.removal_for_good(_ALL, self._filter.run("list tables")):
+            self._filter.run(script)
+        self._others.let_through_no_more()
+
+    def _wanted(self) -> dict[Table, Callable[[Table], str]]:
+        found: dict[Table, Callable[[Table], str]] = {}
+        for family in self.families:
+            chains = plan.chains(family, self._subnets(), resolver=self._resolver)
+            found[ports.table_of(family)] = partial(self.open_ports.whole, family=family, chains=chains)
+        if self._has_fences:
+            found |= dict.fromkeys(fence.TABLES, partial(fence.whole, containers=self._fenced.values()))
+        return found
+
+    def _run(self, script: str) -> None:
+        """Run a script that counts on the tables being as they were left, or else replace them."""
+        if not self._is_in_doubt:
+            try:
+                self._filter.run(script)
+            except Internal as error:
+                log.warning("the node's rules are not as they were left: they are set up again", reason=str(error))
+            else:
+                return
+        self.write_anew()
+
+    def _machines_resolver(self) -> str:
+        try:
+            return loopback_resolver(self._resolver_file.read_text(errors="replace"))
+        except FileNotFoundError:
+            return ""

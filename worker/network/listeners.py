@@ -1,0 +1,56 @@
+"""Which ports processes of this machine have, and which addresses are its own: of the calling thread's namespace."""
+
+import errno
+import socket
+from collections.abc import Iterator
+from contextlib import suppress
+from pathlib import Path
+
+from pyswarm.proto.errors import AlreadyExists
+
+_TABLES = Path("/proc/thread-self/net")
+_WAITS = {"tcp": "0A", "udp": "07"}
+"""The state of a socket that takes anybody's packets (include/net/tcp_states.h)."""
+
+
+def listened_on() -> frozenset[tuple[str, int]]:
+    """Return (protocol, port) of all that listen, at any address. Unlike `probe` it takes no port for a moment."""
+    return frozenset((protocol, port) for protocol in _WAITS for six in ("", "6") for port in _ports(protocol, six))
+
+
+def _ports(protocol: str, six: str) -> Iterator[int]:
+    with suppress(FileNotFoundError), (_TABLES / f"{protocol}{six}").open() as table:  # a kernel without IPv6
+        table.readline()
+        for line in table:
+            _, local, _, state = line.split()[:4]
+            if state == _WAITS[protocol]:
+                yield int(local.rpartition(":")[2], 16)
+            elif protocol == "tcp":
+                return  # those that listen come first, and there may be a million others
+
+
+def probe(protocol: str, port: int) -> None:
+    """Raise AlreadyExists when a process of this machine listens on the port."""
+    kind = socket.SOCK_STREAM if protocol == "tcp" else socket.SOCK_DGRAM
+    with socket.socket(socket.AF_INET, kind) as trial:
+        trial.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        try:
+            trial.bind(("0.0.0.0", port))
+        except OSError as error:
+            raise AlreadyExists(
+                f"port {port}/{protocol} is in use on this node: {error.strerror}",
+                remedy="Stop what uses it, or publish another port.",
+            ) from error
+
+
+def is_own(address: str) -> bool:
+    """Whether an address is one of this machine's: only those can be bound."""
+    with socket.socket(socket.AF_INET6 if ":" in address else socket.AF_INET, socket.SOCK_DGRAM) as trial:
+        try:
+            trial.bind((address, 0))
+        except OSError as error:
+            # The second is the answer for an address that is nothing without its link.
+            if error.errno not in (errno.EADDRNOTAVAIL, errno.EINVAL):
+                raise
+            return False
+    return True

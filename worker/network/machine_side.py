@@ -1,0 +1,153 @@
+"""The kernel's part of a node's own network, in the order in which its pieces have to change.
+
+The pieces are the bridge, its rules, the mesh and what is tracked. Methods block for a moment: node_network.py calls
+them from one thread. Which task has which address is not decided here.
+"""
+
+from collections.abc import Collection, Mapping
+from ipaddress import IPv4Network
+from pathlib import Path
+from typing import NamedTuple
+
+from pyswarm.proto.model.networks import DataPath
+from pyswarm.worker.network import fence, listeners, routing_switches
+from pyswarm.worker.network.bridge import Bridge
+from pyswarm.worker.network.bridge_rules import BridgeRules
+from pyswarm.worker.network.fence import Fenced
+from pyswarm.worker.network.joining import Joining
+from pyswarm.worker.network.mesh.mesh import Mesh
+from pyswarm.worker.network.nft import PacketFilter
+from pyswarm.worker.network.plan import IPV4, host_link
+from pyswarm.worker.network.ports import Opened, Port, Ports, opened
+from pyswarm.worker.network.tracked import Tracked
+
+_NONE: Opened = frozenset()
+
+
+class Settings(NamedTuple):
+    """`subnet` None: one that hides nothing. `mark` is the mesh's bit, as a mask."""
+
+    namespaces_directory: Path
+    subnet: IPv4Network | None
+    resolver_file: Path
+    data_path: DataPath
+    mark: int
+
+
+class Member(NamedTuple):
+    """A task that is attached. `address` is "" for one without a link."""
+
+    address: str
+    joining: Joining
+
+    def opens(self, ports: Ports) -> Opened:
+        return opened(ports, self.address, has_ipv6=self.joining.has_ipv6) if self.address else _NONE
+
+    def fenced(self, task_id: str) -> Fenced | None:
+        if not self.joining.is_fenced:
+            return None
+        return fence.checked(Fenced(host_link(task_id), self.address, self.joining.may_call_out))
+
+
+class MachineSide:
+    """In the namespace of the thread that makes it."""
+
+    def __init__(self, settings: Settings) -> None:
+        self._filter = PacketFilter()
+        self.bridge = Bridge(settings.namespaces_directory, settings.subnet)
+        self._rules = BridgeRules(self._filter, subnets=self._subnets, resolver_file=settings.resolver_file)
+        self._tracked = Tracked()
+        self.mesh = Mesh(
+            self._filter,
+            self._tracked,
+            self._rules.open_ports,
+            data_path=settings.data_path,
+            mark=settings.mark,
+            subnets=self._subnets,
+        )
+        self._opened: dict[str, Opened] = {}
+        self._once_opened: dict[str, Opened] = {}
+        """Connections to a task outlast its ports."""
+        self._looked_at = 0
+        """Which generation of the machine's rules lets containers' packets through."""
+
+    def start(self, members: Mapping[str, Member], ports: Mapping[str, Ports]) -> None:
+        """Take over from a predecessor whose tasks these were, and of which those have ports open."""
+        can_ipv6 = routing_switches.has_ipv6()  # the machine may have been started without since
+        members = {task_id: each for task_id, each in members.items() if can_ipv6 or not each.joining.has_ipv6}
+        has_ipv6 = any(member.address and member.joining.has_ipv6 for member in members.values())
+        if has_ipv6:
+            self.bridge.ensure_ipv6()
+        self._opened = {task_id: members[task_id].opens(ports[task_id]) for task_id in members.keys() & ports.keys()}
+        self._once_opened = dict(self._opened)
+        fenced = {task_id: each for task_id, member in members.items() if (each := member.fenced(task_id))}
+        self._rules.start(_NONE.union(*self._opened.values()), fenced, has_ipv6=has_ipv6)
+        self._mend(self._rules.open_ports.counts())
+
+    def attach(self, task_id: str, member: Member, *, is_another: bool) -> None:
+        """Wire a task, behind its fence from the first packet on. `is_another`: it may be wired in another way now."""
+        if is_another:
+            self.bridge.cut(task_id)
+        if member.address and member.joining.has_ipv6:
+            self.bridge.ensure_ipv6()
+            self._rules.ensure_ipv6()
+        self._rules.fence(task_id, member.fenced(task_id))
+        self.bridge.wire(task_id, member.address, member.joining)
+
+    def check(self, ports: Ports) -> None:
+        """Raise AlreadyExists when a process of the machine has one of the ports that are not open yet."""
+        for protocol, number, _ in ports:
+            if not self._rules.open_ports.targets(Port(IPV4, protocol, number)):
+                listeners.probe(protocol, number)
+
+    def open(self, task_id: str, wanted: Opened) -> None:
+        """Have these be a task's open ports, and no others."""
+        had = self._opened.pop(task_id, _NONE)
+        if wanted:
+            self._opened[task_id] = self._once_opened[task_id] = wanted
+        gone, come = had - wanted, wanted - had
+        if not gone and not come:
+            return
+        targets = self._rules.open_ports.targets
+        # The mesh stops leaving connections to this node before a port is shut, and begins only when it is open.
+        left = {port: len(targets(port)) for port, _ in gone}
+        for port, _ in gone:
+            left[port] -= 1
+        self.mesh.count_own(left)
+        self._rules.change_ports(gone=gone, come=come)
+        self.mesh.count_own({port: len(targets(port)) for port, _ in come})
+        self._mend({port for port, _ in gone | come})
+
+    def detach(self, task_id: str) -> None:
+        self.open(task_id, _NONE)
+        self.bridge.unwire(task_id)
+        self._rules.fence(task_id, None)
+        self._tracked.forget_connections_to(self._once_opened.pop(task_id, _NONE))
+
+    def leave_subnets_without(self, addresses: Collection[str]) -> None:
+        if self.bridge.leave_subnets_without(addresses):
+            self._rules.write_anew()
+
+    def look(self) -> None:
+        """Restore what others have removed: who loads a firewall's own rules anew may remove all others."""
+        generation = self._filter.generation()
+        have_rules_changed = generation != self._looked_at
+        if self._rules.look(have_rules_changed=have_rules_changed):
+            self._mend(self._rules.open_ports.counts())
+        self.mesh.look(have_rules_changed=have_rules_changed)
+        self._looked_at = generation
+
+    def remove_everything(self) -> None:
+        self.mesh.remove_everything()
+        self._rules.remove_everything()
+        self.bridge.remove()
+
+    def close(self) -> None:
+        for door in (self.mesh, self._tracked, self.bridge, self._filter):
+            door.close()
+
+    def _subnets(self) -> frozenset[IPv4Network]:
+        return self.bridge.subnets
+
+    def _mend(self, ports: Collection[Port]) -> None:
+        self._tracked.mend_conversations(ports, self._rules.open_ports, self.bridge.subnets)

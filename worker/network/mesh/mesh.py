@@ -1,0 +1,224 @@
+"""Keep the kernel in step with the picture of the mesh: device, tables, other firewalls, tracked connections.
+
+Methods block for a moment: call them from one thread. After a failure, whatever comes next compares everything.
+"""
+
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from functools import partial
+from ipaddress import IPv4Network
+
+from pyswarm.proto.errors import SwarmError
+from pyswarm.proto.log import get_logger
+from pyswarm.proto.model.networks import DataPath, NetworkTrouble
+from pyswarm.worker.network import listeners, routing_switches, scripts
+from pyswarm.worker.network.forwarding import OtherFirewalls
+from pyswarm.worker.network.mesh import rules
+from pyswarm.worker.network.mesh.device import Device, Shape
+from pyswarm.worker.network.mesh.handed import Handed
+from pyswarm.worker.network.mesh.picture import Picture
+from pyswarm.worker.network.mesh.rules import EGRESS, Seat
+from pyswarm.worker.network.mesh.ways import NUMBER_MAX
+from pyswarm.worker.network.nft import PacketFilter
+from pyswarm.worker.network.plan import IPV6, MESH
+from pyswarm.worker.network.ports import OpenPorts, Port
+from pyswarm.worker.network.tracked import Tracked
+from pyswarm.worker.network.tunnel import End
+from pyswarm.worker.network.views import Changes, Turn, Views
+
+log = get_logger(__name__)
+
+
+class Mesh:
+    """In the namespace of the thread that makes it. Until the first `converge` a predecessor's work stays as it is."""
+
+    def __init__(
+        self,
+        packet_filter: PacketFilter,
+        tracked: Tracked,
+        own: OpenPorts,
+        *,
+        data_path: DataPath,
+        mark: int,
+        subnets: Callable[[], frozenset[IPv4Network]],
+    ) -> None:
+        self.troubles: tuple[NetworkTrouble, ...] = ()
+        """Replaced whole, so that other threads may read it."""
+        self._filter, self._own, self._data_path, self._mark, self._subnets = (
+            packet_filter,
+            own,
+            data_path,
+            mark,
+            subnets,
+        )
+        self._device = Device()
+        self._handed = Handed(tracked)
+        self._others = OtherFirewalls(packet_filter, MESH)
+        self._views: Views | None = None
+        self._in_force: tuple[Picture, Shape] | None = None
+        self._is_in_doubt = False
+
+    def converge(self, views: Views) -> None:
+        """Compare all there is with `views` and do what differs, interrupting nobody."""
+        self._views, self._in_force, self.troubles = views, None, ()
+        with self._changing():
+            picture = Picture(views.place, self._data_path, can_ipv6=routing_switches.has_ipv6())
+            listed = self._filter.run("list tables")
+            is_there = self._device.is_there() or any(scripts.is_among(table, listed) for table in rules.TABLES)
+            if self._data_path.address and 0 < views.place.number <= NUMBER_MAX:
+                shares, peers = views.mesh.shares.values(), views.mesh.peers.values()
+                picture.take([Turn(None, share) for share in shares], [Turn(None, peer) for peer in peers])
+            if picture.peers and (views.mesh.shares or (is_there and self._handed.are_open())):
+                self._set_up(picture, listed)
+            elif is_there:
+                self._take_down()
+            self.troubles = picture.troubles() + _of_number(views)
+
+    def follow(self, views: Views, changes: Changes) -> None:
+        """Do what `changes`, which led to `views`, ask for."""
+        is_first, self._views = self._views is None, views
+        if is_first or self._is_in_doubt or changes.place is not None:
+            self.converge(views)
+        elif changes.shares or changes.mesh_peers:
+            if self._in_force is not None:
+                self._or_converge(partial(self._follow, views, changes))
+            elif changes.mesh_peers or any(number != views.place.number for number in views.mesh.peers):
+                self.converge(views)
+
+    def count_own(self, tasks: dict[Port, int]) -> None:
+        """Take in how many tasks have these ports open on this node. A failure is the mesh's alone: `look` mends it."""
+        if self._in_force is None or self._is_in_doubt:
+            return
+        picture, _ = self._in_force
+        try:
+            with self._changing():
+                for port, count in tasks.items():
+                    picture.count_own(port, count)
+                self._run(picture.slots.script())
+        except (SwarmError, OSError) as error:
+            log.warning("the routing mesh cannot count this node's tasks now", reason=str(error))
+
+    def look(self, *, have_rules_changed: bool) -> None:
+        """Restore what others have broken, see which ports processes have, and end when the last connection has."""
+        if self._views is None:
+            return
+        if self._is_in_doubt:
+            self.converge(self._views)
+        elif self._in_force is not None:
+            self._or_converge(partial(self._look, self._views, have_rules_changed=have_rules_changed))
+
+    def remove_everything(self) -> None:
+        self._views, self._in_force, self.troubles = None, None, ()
+        self._take_down()
+
+    def close(self) -> None:
+        self._device.close()
+
+    def _set_up(self, picture: Picture, listed: str) -> None:
+        # Connections over IPv6 may outlast the last share for it.
+        shape = self._shape(picture, had_ipv6=scripts.is_among(rules.table_of(IPV6), listed))
+        seat = self._seat(picture)
+        for port, count in self._own.counts().items():
+            picture.count_own(port, count)
+        picture.leave_out(listeners.listened_on())
+        picture.slots.script()
+        self._device.converge(shape, list(picture.peers.values()))
+        self._others.let_through(shape.families)
+        egress = partial(rules.egress, seat=seat, families=shape.families, peers=picture.peers)
+        steps = scripts.replacement(EGRESS, egress, listed)
+        for family in shape.families:
+            whole = partial(picture.slots.whole, family=family, chains=rules.chains(family, seat))
+            steps += scripts.replacement(rules.table_of(family), whole, listed)
+        for step in steps:
+            self._filter.run(step)
+        self._in_force = picture, shape
+        self._handed.mend_all(picture, shape.families)
+
+    def _follow(self, views: Views, changes: Changes) -> bool:
+        assert self._in_force is not None
+        picture, shape = self._in_force
+        found = picture.take(changes.shares, changes.mesh_peers)
+        if not picture.peers or self._shape(picture, had_ipv6=shape.end.has_ipv6) != shape:
+            return False
+        turned = picture.leave_out(listeners.listened_on()) if found.begun or found.given_up else set()
+        lines = partial(rules.peer_lines, table=EGRESS, seat=self._seat(picture), families=shape.families)
+        gone = lines("delete", peers=[old.number for old, new in found.peers if old and not new])
+        come = lines("add", peers=[new.number for old, new in found.peers if new and not old])
+        self._device.follow(found.peers)
+        self._run(gone + come + picture.slots.script())
+        if found.lost:
+            self._handed.mend_all(picture, shape.families)
+        else:
+            self._handed.mend(
+                picture, found.given_up | {port for port in found.begun if port.protocol == "udp"} | turned
+            )
+        self.troubles = picture.troubles()
+        return bool(views.mesh.shares) or self._handed.are_open()
+
+    def _look(self, views: Views, *, have_rules_changed: bool) -> bool:
+        assert self._in_force is not None
+        picture, shape = self._in_force
+        if not (views.mesh.shares or self._handed.are_open()) or shape.subnets != self._subnets():
+            return False
+        if not self._device.is_whole(shape) or (have_rules_changed and not self._has_tables(shape)):
+            log.warning("somebody has removed a part of the routing mesh: it is set up again")
+            return False
+        self._device.furnish(shape)
+        if have_rules_changed:
+            self._others.let_through(shape.families)
+        turned = picture.leave_out(listeners.listened_on())
+        self._run(picture.slots.script())
+        self._handed.mend(picture, turned)
+        self.troubles = picture.troubles()
+        return True
+
+    def _or_converge(self, attempt: Callable[[], bool]) -> None:
+        """Make an attempt that goes by what is in force; compare everything when it gives up or fails."""
+        assert self._views is not None
+        try:
+            if attempt():
+                return
+        except (SwarmError, OSError) as error:
+            log.warning("the routing mesh is not as it was left: it is set up again", reason=str(error))
+        self.converge(self._views)
+
+    def _take_down(self) -> None:
+        self._run(scripts.removal_for_good(rules.TABLES, self._filter.run("list tables")))
+        self._others.let_through_no_more()
+        self._handed.forget_all()
+        self._device.remove()
+
+    def _has_tables(self, shape: Shape) -> bool:
+        listed = self._filter.run("list tables")
+        return all(scripts.is_among(table, listed) for table in (EGRESS, *map(rules.table_of, shape.families)))
+
+    def _shape(self, picture: Picture, *, had_ipv6: bool) -> Shape:
+        place = picture.place
+        end = End(place.number, self._data_path.address, place.port, picture.mtu, picture.has_ipv6 or had_ipv6)
+        return Shape(end, self._mark, self._subnets())
+
+    def _seat(self, picture: Picture) -> Seat:
+        return Seat(picture.place.number, self._data_path.address, self._mark)
+
+    def _run(self, script: str) -> None:
+        if script:
+            self._filter.run(script)
+
+    @contextmanager
+    def _changing(self) -> Iterator[None]:
+        self._is_in_doubt = True
+        try:
+            yield
+        except (SwarmError, OSError) as error:
+            what, remedy = (error.message, error.remedy) if isinstance(error, SwarmError) else (str(error), "")
+            remedy = remedy or "It is tried again every few seconds; see the worker's log."
+            self.troubles = (NetworkTrouble(f"the routing mesh cannot be set up: {what}", remedy),)
+            raise
+        self._is_in_doubt = False
+
+
+def _of_number(views: Views) -> tuple[NetworkTrouble, ...]:
+    if views.place.number <= NUMBER_MAX or not views.mesh.shares:
+        return ()
+    what = f"this node has the number {views.place.number}, and the routing mesh has room for {NUMBER_MAX}"
+    return (NetworkTrouble(what, "Remove nodes that are gone with `pyswarm node rm`, then let this one join again."),)

@@ -1,0 +1,157 @@
+"""What this node makes of the mesh's view: whom it can reach, what it deals to whom, and what is astray (pure).
+
+The tasks of other nodes count as the managers tell them; this node's own count while their ports are open here.
+"""
+
+from collections import Counter
+from collections.abc import Collection, Iterable
+from typing import NamedTuple
+
+from pyswarm.proto.model.network_views import OwnPlace, Peer, Share
+from pyswarm.proto.model.networks import DataPath, NetworkTrouble
+from pyswarm.worker.network.data_path import tunnel_overhead_bytes
+from pyswarm.worker.network.mesh.slots import Slots
+from pyswarm.worker.network.mesh.ways import NUMBER_MAX
+from pyswarm.worker.network.plan import FAMILIES, IPV4
+from pyswarm.worker.network.ports import PROTOCOLS, Port
+from pyswarm.worker.network.views import Turn
+
+_USUAL_MTU = 1500
+_MTU_MIN = 1280
+"""What IPv6 needs. Where the uplink takes less, the tunnel's own packets are cut into pieces."""
+
+_PORTS_NAMED = 8
+
+
+class Difference(NamedTuple):
+    """What news have changed. `given_up`: ports that a node has no task for any more; `lost`: nodes that are gone."""
+
+    peers: list[Turn[Peer]]
+    given_up: set[Port]
+    lost: set[int]
+    begun: set[Port]
+    """Ports that no other node had a task for."""
+
+
+class Picture:
+    """It begins empty, and takes in turns at a cost that depends on them alone."""
+
+    def __init__(self, place: OwnPlace, data_path: DataPath, *, can_ipv6: bool) -> None:
+        self.place = place
+        self.slots = Slots(place.number)
+        self.peers: dict[int, Peer] = {}
+        """Those that the tunnel can lead to."""
+        self._data_path = data_path
+        self._families = FAMILIES if can_ipv6 else (IPV4,)
+        self._beyond: dict[int, Peer] = {}
+        self._shares: dict[int, dict[tuple[str, int], Share]] = {}
+        self._mtus: Counter[int] = Counter()
+        self._with_ipv6 = 0
+        self._taken: frozenset[Port] = frozenset()
+
+    @property
+    def has_ipv6(self) -> bool:
+        """Whether any port is published for IPv6."""
+        return self._with_ipv6 > 0 and len(self._families) > 1
+
+    @property
+    def mtu(self) -> int:
+        """What every node's uplink takes: answers to all entries go by one route."""
+        least = min(
+            self._data_path.mtu or _USUAL_MTU, *(mtu for mtu, peers in self._mtus.items() if mtu and peers), 1 << 16
+        )
+        return max(least - tunnel_overhead_bytes(self._data_path.address), _MTU_MIN)
+
+    def take(self, shares: Iterable[Turn[Share]], peers: Iterable[Turn[Peer]]) -> Difference:
+        """Take in what has changed of the view."""
+        found = Difference([], set(), set(), set())
+        for old, new in shares:
+            share = new or old
+            assert share is not None, "a turn is of something"
+            self._with_ipv6 += bool(new and new.has_ipv6) - bool(old and old.has_ipv6)
+            self._note(share, is_gone=new is None)
+            self._settle(share.protocol, share.port, share.node_number, found)
+        for before, after in peers:
+            peer = after or before
+            assert peer is not None, "a turn is of something"
+            if peer.number != self.place.number:
+                self._take_peer(peer.number, after, found)
+        return found
+
+    def count_own(self, port: Port, tasks: int) -> None:
+        """Take in how many tasks have a port open on this node."""
+        if port.family in self._families:
+            self.slots.put(port, self.place.number, tasks)
+
+    def leave_out(self, listened_on: Collection[tuple[str, int]]) -> set[Port]:
+        """Leave these ports to the machine's processes, and no others; return those of which that is news."""
+        ports = (Port(family, *each) for each in listened_on for family in self._families)
+        self._taken = frozenset(filter(self.slots.has_others, ports))
+        return self.slots.leave_out(self._taken)
+
+    def is_astray(self, port: Port, node: int, *, is_connected: bool) -> bool:
+        """Whether what was handed to a node is to be dealt anew. A connection stays while the node is there."""
+        if self.slots.is_dealt(port) and self.slots.tasks(port, node):
+            return False
+        peer = self.peers.get(node)
+        return not is_connected or peer is None or peer.is_down
+
+    def troubles(self) -> tuple[NetworkTrouble, ...]:
+        """Return what keeps this node from answering for others."""
+        found = []
+        if taken := sorted({(port.number, port.protocol) for port in self._taken}):
+            named = ", ".join(f"{number}/{protocol}" for number, protocol in taken[:_PORTS_NAMED])
+            named += f" and {len(taken) - _PORTS_NAMED} more" if len(taken) > _PORTS_NAMED else ""
+            what = f"the routing mesh leaves out port {named} on this node: a process of the machine listens there"
+            remedy = f"Stop the process (`ss -tulpn sport = {taken[0][0]}` names it), or publish another port."
+            found.append(NetworkTrouble(what, remedy))
+        if beyond := [peer for number, peer in self._beyond.items() if number in self._shares]:
+            what = (
+                f"the routing mesh cannot hand connections to {beyond[0].hostname}: its data address "
+                f"{beyond[0].address or 'is unknown'}, this node's is {self._data_path.address}"
+            )
+            found.append(NetworkTrouble(what, "Give all nodes a --data-path-addr of the same version of IP."))
+        return tuple(found)
+
+    def _note(self, share: Share, *, is_gone: bool) -> None:
+        of_node = self._shares.setdefault(share.node_number, {})
+        of_node[share.protocol, share.port] = share
+        if is_gone:
+            del of_node[share.protocol, share.port]
+        if not of_node:
+            del self._shares[share.node_number]
+
+    def _take_peer(self, number: int, told: Peer | None, found: Difference) -> None:
+        old, new = self.peers.pop(number, None), None
+        self._beyond.pop(number, None)
+        if told is not None and number <= NUMBER_MAX:
+            if told.address and (":" in told.address) == (":" in self._data_path.address):
+                new = self.peers[number] = told
+                self._mtus[told.mtu] += 1
+            else:
+                self._beyond[number] = told
+        if old is not None:
+            self._mtus[old.mtu] -= 1
+            if new is None or (new.is_down and not old.is_down):
+                found.lost.add(number)
+        if old != new:
+            found.peers.append(Turn(old, new))
+        if (old is None) != (new is None):
+            for protocol, port in self._shares.get(number, ()):
+                self._settle(protocol, port, number, found)
+
+    def _settle(self, protocol: str, number: int, node: int, found: Difference) -> None:
+        """Give another node the slots of a port that it is to have."""
+        if not self.place.is_entry or node == self.place.number or protocol not in PROTOCOLS:
+            return
+        share = self._shares.get(node, {}).get((protocol, number)) if node in self.peers else None
+        for family in self._families:
+            port = Port(family, protocol, number)
+            tasks = share.tasks if share is not None and (family == IPV4 or share.has_ipv6) else 0
+            if tasks == self.slots.tasks(port, node):
+                continue
+            if not tasks:
+                found.given_up.add(port)
+            elif not self.slots.has_others(port):
+                found.begun.add(port)
+            self.slots.put(port, node, tasks)

@@ -1,0 +1,141 @@
+"""The mesh's tables but for what deals (pure): chains that are always the same, and the map of peers.
+
+An entry gives a connection the address of its way (ways.py) and routes it into the device. The other node deals it to a
+task by the rules for its own ports, and marks the answers, which a routing rule sends into the device again. As a frame
+leaves, the way that it is to or from says which peer gets it.
+"""
+
+from collections.abc import Collection, Iterable
+from typing import NamedTuple
+
+from pyswarm.worker.network.data_path import tunnel_hardware_address
+from pyswarm.worker.network.mesh.ways import mask_of_node, way
+from pyswarm.worker.network.plan import BRIDGE, FAMILIES, IPV4, MESH, Family
+from pyswarm.worker.network.scripts import Table, elements
+
+_NAME = "pyswarm_mesh"
+
+EGRESS = Table("netdev", _NAME)
+
+
+class Seat(NamedTuple):
+    """What the rules say of this node: its number, its data address, and the mesh's bit in marks."""
+
+    number: int
+    address: str
+    mark: int
+
+
+def table_of(family: Family) -> Table:
+    return Table(family.word, _NAME)
+
+
+TABLES = (EGRESS, *map(table_of, FAMILIES))
+
+
+def own_address(family: Family, number: int) -> str:
+    """Return the address of a node's device: the one way that nothing takes."""
+    return way(family, entry=number, node=number)
+
+
+def chains(family: Family, seat: Seat) -> str:
+    """Return the chains of a family's table, which look into the map `ports`.
+
+    - They deal before the node's own rules, which get what is dealt to no other node; and once more after those, for a
+      packet that met both in the middle of a change.
+    - Loopback and bridge have the same addresses on each node, so connections from there get one of the node.
+    - A client may be on the very machine that its connection is handed to. That machine would keep the answers for
+      itself, so they go by the address `nobody` while they are routed.
+    - What is handed to a node that has no task for it any more is dropped, not refused: the entry is about to hear
+      of it, and deals the client's next try to another.
+    """
+    ip = family.word
+    is_of_family = (":" not in seat.address) == (family == IPV4)
+    source = seat.address if is_of_family else own_address(family, seat.number)
+    nobody = way(family, entry=0, node=0)
+    was_handed = f"ct original {ip} daddr & {mask_of_node(family)} == {way(family, entry=0, node=seat.number)}"
+    from_loopback = f'oifname "{MESH}" ip saddr 127.0.0.0/8 snat to {source}' if family == IPV4 else ""
+    dealing = "".join(
+        f"""\
+  chain {hook}_{when} {{
+    type nat hook {hook} priority {priority}; policy accept;
+    {unless}{family.is_published_at} meta l4proto . th dport vmap @ports
+  }}
+"""
+        for hook, unless in (("prerouting", f'iifname != "{MESH}" '), ("output", ""))
+        for when, priority in (("first", -101), ("again", -99))
+    )
+    return f"""\
+{dealing}\
+  chain handed {{
+    meta mark set meta mark | {seat.mark:#x}
+    ct direction reply fib daddr type local {ip} daddr set {nobody}
+  }}
+  chain marks {{
+    type filter hook prerouting priority -90; policy accept;
+    iifname {{ "{BRIDGE}", "{MESH}" }} ct status dnat {was_handed} goto handed
+  }}
+  chain dealt_only {{
+    ct status dnat accept
+    drop
+  }}
+  chain input {{
+    type filter hook input priority filter; policy accept;
+    iifname "{MESH}" goto dealt_only
+  }}
+  chain forward {{
+    type filter hook forward priority mangle; policy accept;
+    oifname "{MESH}" tcp flags syn tcp option maxseg size set rt mtu
+    oifname "{MESH}" goto dealt_only
+    iifname "{MESH}" goto dealt_only
+  }}
+  chain sources {{
+    type nat hook postrouting priority 99; policy accept;
+    oifname "{MESH}" iifname "{BRIDGE}" snat to {source}
+    {from_loopback}
+  }}
+  chain postrouting {{
+    type filter hook postrouting priority 110; policy accept;
+    oifname "{MESH}" {ip} daddr {nobody} {ip} daddr set ct original {ip} saddr
+  }}
+"""
+
+
+def egress(table: Table, seat: Seat, families: Collection[Family], peers: Collection[int]) -> str:
+    """Return a script that makes the table which picks a frame's peer; a frame that is on no way stays as it is.
+
+    The mark goes: the tunnel's own packet would be routed by it, into the device again.
+    """
+    maps = "".join(f"  map peers_{f.word} {{ type {f.address_type} : ether_addr; }}\n" for f in families)
+    picks = "".join(
+        f"    ether daddr set {family.word} {end} map @peers_{family.word} accept\n"
+        for family in families
+        for end in ("daddr", "saddr")
+    )
+    return f"""\
+table {table} {{
+{maps}\
+  chain egress {{
+    type filter hook egress device "{MESH}" priority filter; policy accept;
+    meta mark set meta mark & {~seat.mark & 0xFFFFFFFF:#x}
+{picks}\
+  }}
+}}
+{peer_lines("add", table, seat, families, peers)}"""
+
+
+def peer_lines(verb: str, table: Table, seat: Seat, families: Iterable[Family], peers: Collection[int]) -> str:
+    """Return the lines that add or delete the ways to and from some peers."""
+    return "".join(
+        elements(
+            verb,
+            table,
+            f"peers_{family.word}",
+            (
+                f"{way(family, entry=entry, node=node)} : {tunnel_hardware_address(peer)}"
+                for peer in sorted(peers)
+                for entry, node in ((seat.number, peer), (peer, seat.number))
+            ),
+        )
+        for family in families
+    )

@@ -1,0 +1,142 @@
+"""How an entry deals: a port has a slot for each task of the cluster, and a connection draws one by chance (pure).
+
+    map ports   { protocol . port : goto of_N }       N slots; only ports that other nodes have tasks for
+    map holders { protocol . port . slot : way }      none for this node's own slots: its own rules come next
+    chain of_N  { dnat to (protocol . port . random below N) of holders }
+
+A slot that is given up takes the last one's holder, so a change costs as much as it has tasks. By chance rather than in
+turn, because ports share the chains.
+"""
+
+from collections import Counter
+from collections.abc import Collection, Iterator
+
+from pyswarm.worker.network.mesh.rules import table_of
+from pyswarm.worker.network.mesh.ways import way
+from pyswarm.worker.network.plan import FAMILIES, Family
+from pyswarm.worker.network.ports import Port
+from pyswarm.worker.network.scripts import Table, elements
+
+
+class Slots:
+    """The slots of all ports, and what the tables have not been told of them."""
+
+    def __init__(self, own_number: int) -> None:
+        self._own = own_number
+        self._holders: dict[Port, list[int]] = {}
+        self._held: dict[tuple[Port, int], set[int]] = {}
+        self._left_out: set[Port] = set()
+        self._sizes: dict[Port, int] = {}
+        """What `ports` says."""
+        self._users: Counter[tuple[Family, int]] = Counter()
+        """How many ports go to each chain."""
+        self._touched: set[Port] = set()
+        self._before: dict[tuple[Port, int], int] = {}
+        """What `holders` says of slots that have changed since; this node's number for nothing."""
+
+    def tasks(self, port: Port, node: int) -> int:
+        return len(self._held.get((port, node), ()))
+
+    def has_others(self, port: Port) -> bool:
+        """Whether other nodes have tasks for a port."""
+        return len(self._holders.get(port, ())) > self.tasks(port, self._own)
+
+    def is_dealt(self, port: Port) -> bool:
+        return self.has_others(port) and port not in self._left_out
+
+    def put(self, port: Port, node: int, tasks: int) -> None:
+        """Give a node as many slots of a port as it has tasks."""
+        holders, held = self._holders.setdefault(port, []), self._held.setdefault((port, node), set())
+        self._touched.add(port)
+        while len(held) < tasks:
+            self._before.setdefault((port, len(holders)), self._own)
+            held.add(len(holders))
+            holders.append(node)
+        while len(held) > tasks:
+            slot, last = held.pop(), len(holders) - 1
+            for each in (slot, last):
+                self._before.setdefault((port, each), holders[each])
+            moved = holders.pop()
+            if slot != last:
+                holders[slot] = moved
+                self._held[port, moved].remove(last)
+                self._held[port, moved].add(slot)
+        if not held:
+            del self._held[port, node]
+        if not holders:
+            del self._holders[port]
+
+    def leave_out(self, ports: Collection[Port]) -> set[Port]:
+        """Deal all ports but these; return those of which that is news."""
+        turned = self._left_out.symmetric_difference(ports)
+        self._left_out = set(ports)
+        self._touched |= turned
+        return turned
+
+    def script(self) -> str:
+        """Return what tells the tables all that has changed since the last script."""
+        users: dict[tuple[Family, int], int] = {}
+        ports = "".join([line for port in sorted(self._touched) for line in self._resize(port, users)])
+        come = [_chain(table_of(family), size) for (family, size), had in users.items() if not had]
+        gone = [key for key in users if not self._users[key]]
+        for key in gone:
+            del self._users[key]
+        holders = "".join(map(self._holders_changed, FAMILIES))
+        self._touched, self._before = set(), {}
+        return "".join([*come, holders, ports, *(f"delete chain {table_of(f)} of_{size}\n" for f, size in gone)])
+
+    def whole(self, table: Table, family: Family, chains: str) -> str:
+        """Return a script that makes a table of `chains` and of all slots, as the last `script` has left them."""
+        sizes = sorted(size for each, size in self._users if each == family)
+        ports = (f"{port.key} : goto of_{size}" for port, size in self._sizes.items() if port.family == family)
+        holders = (
+            self._element(port, slot, node)
+            for port, nodes in self._holders.items()
+            if port.family == family
+            for slot, node in enumerate(nodes)
+            if node != self._own
+        )
+        return f"""\
+table {table} {{
+  map ports {{ type inet_proto . inet_service : verdict; }}
+  map holders {{ typeof meta l4proto . th dport . numgen random mod 1 : {family.word} daddr; }}
+{chains}\
+}}
+{"".join(_chain(table, size) for size in sizes)}\
+{elements("add", table, "holders", holders)}\
+{elements("add", table, "ports", ports)}"""
+
+    def _resize(self, port: Port, users: dict[tuple[Family, int], int]) -> Iterator[str]:
+        """Yield the lines for a port's element, and note in `users` how many went to its chains at first."""
+        had, size = self._sizes.get(port, 0), len(self._holders[port]) if self.is_dealt(port) else 0
+        if had == size:
+            return
+        for each, step in ((had, -1), (size, 1)):
+            if each:
+                users.setdefault((port.family, each), self._users[port.family, each])
+                self._users[port.family, each] += step
+        if had:
+            del self._sizes[port]
+            yield elements("delete", table_of(port.family), "ports", [port.key])
+        if size:
+            self._sizes[port] = size
+            yield elements("add", table_of(port.family), "ports", [f"{port.key} : goto of_{size}"])
+
+    def _holders_changed(self, family: Family) -> str:
+        gone, come = [], []
+        for (port, slot), had in self._before.items():
+            holders = self._holders.get(port, ())
+            node = holders[slot] if slot < len(holders) else self._own
+            if port.family == family and had != node:
+                gone += [f"{port.key} . {slot}"] if had != self._own else []
+                come += [self._element(port, slot, node)] if node != self._own else []
+        table = table_of(family)
+        return elements("delete", table, "holders", gone) + elements("add", table, "holders", come)
+
+    def _element(self, port: Port, slot: int, node: int) -> str:
+        return f"{port.key} . {slot} : {way(port.family, entry=self._own, node=node)}"
+
+
+def _chain(table: Table, size: int) -> str:
+    draw = f"meta l4proto . th dport . numgen random mod {size}"
+    return f"add chain {table} of_{size}\nadd rule {table} of_{size} dnat {table.family} to {draw} map @holders\n"

@@ -1,0 +1,146 @@
+"""Which of this node's tasks have which published ports, and the rules that deal connections out to them (pure).
+
+A port with one task is an element of one map, so a range of thousands costs no chain. A port with several has a chain
+that takes them in turn. A change costs as much as its ports have tasks here. Other nodes' tasks are the mesh's.
+"""
+
+from collections.abc import Callable, Collection, Sequence
+from ipaddress import IPv4Network, ip_address
+from typing import NamedTuple
+
+from pyswarm.worker.network.conversation import Conversation
+from pyswarm.worker.network.ipam import SUBNET6, address6_of
+from pyswarm.worker.network.plan import FAMILIES, IPV4, TABLE, Family
+from pyswarm.worker.network.scripts import Table, elements
+
+Ports = Sequence[tuple[str, int, int]]
+"""(protocol, published port, target port) of each port a task publishes."""
+
+PROTOCOLS = ("tcp", "udp", "sctp")
+
+
+class Port(NamedTuple):
+    """A published port, for one version of IP."""
+
+    family: Family
+    protocol: str
+    number: int
+
+    @property
+    def key(self) -> str:
+        """As maps know it."""
+        return f"{self.protocol} . {self.number}"
+
+
+class Target(NamedTuple):
+    """Where one task listens."""
+
+    address: str
+    port: int
+
+
+Opened = frozenset[tuple[Port, Target]]
+
+
+def opened(ports: Ports, address: str, *, has_ipv6: bool) -> Opened:
+    """Return what a task at `address` of the bridge opens with its ports."""
+    return frozenset(
+        (Port(family, protocol, outside), Target(address if family == IPV4 else address6_of(address), inside))
+        for family in (FAMILIES if has_ipv6 else (IPV4,))
+        for protocol, outside, inside in ports
+    )
+
+
+def is_astray(
+    conversation: Conversation,
+    targets: Collection[Target],
+    subnets: Collection[IPv4Network],
+    is_own: Callable[[str], bool],
+) -> bool:
+    """Whether packets of a conversation go to a task that is gone, or to the machine itself although `targets` wait.
+
+    The latter is how those go on who kept sending while no task had the port.
+    """
+    if not conversation.was_dealt:
+        return bool(targets) and is_own(conversation.address)
+    address = ip_address(conversation.partner_address)
+    is_inside = address in SUBNET6 or any(address in subnet for subnet in subnets)
+    return is_inside and Target(conversation.partner_address, conversation.partner_port) not in targets
+
+
+def table_of(family: Family) -> Table:
+    return Table(family.word, TABLE)
+
+
+class OpenPorts:
+    """The targets of each port that has any."""
+
+    def __init__(self) -> None:
+        self._targets: dict[Port, frozenset[Target]] = {}
+
+    def targets(self, port: Port) -> frozenset[Target]:
+        return self._targets.get(port, frozenset())
+
+    def counts(self) -> dict[Port, int]:
+        """Return how many tasks each port has."""
+        return {port: len(targets) for port, targets in self._targets.items()}
+
+    def change(self, *, gone: Opened, come: Opened) -> str:
+        """Take targets away and add others; return the script that does the same to the tables."""
+        before = {port: self.targets(port) for port, _ in sorted(gone | come)}
+        for port, target in gone:
+            self._targets[port] = self.targets(port) - {target}
+        for port, target in come:
+            self._targets[port] = self.targets(port) | {target}
+        lines = []
+        for port, had in before.items():
+            table = table_of(port.family)
+            if len(had) > 1 and len(self._targets[port]) > 1:
+                # The same chain, so that no packet finds it empty.
+                lines += [f"flush chain {table} {_chain(port)}\n", _in_turn(table, port, self._targets[port])]
+            else:
+                lines += [_shut(table, port, had), _open(table, port, self._targets[port])]
+            if not self._targets[port]:
+                del self._targets[port]
+        return "".join(lines)
+
+    def whole(self, table: Table, family: Family, chains: str) -> str:
+        """Return a script that makes a table of these ports and of `chains`, which may go to `deal`.
+
+        `single` is asked twice: a port may move there while a packet is between the two maps.
+        """
+        return f"""\
+table {table} {{
+  map single {{ type inet_proto . inet_service : {family.address_type} . inet_service; }}
+  map several {{ type inet_proto . inet_service : verdict; }}
+  chain deal {{
+    meta l4proto {{ tcp, udp, sctp }} dnat {family.word} to meta l4proto . th dport map @single
+    meta l4proto . th dport vmap @several
+    meta l4proto {{ tcp, udp, sctp }} dnat {family.word} to meta l4proto . th dport map @single
+  }}
+{chains}\
+}}
+""" + "".join(_open(table, port, targets) for port, targets in sorted(self._targets.items()) if port.family == family)
+
+
+def _open(table: Table, port: Port, targets: frozenset[Target]) -> str:
+    if len(targets) <= 1:
+        return elements("add", table, "single", (f"{port.key} : {address} . {number}" for address, number in targets))
+    way = elements("add", table, "several", [f"{port.key} : goto {_chain(port)}"])
+    return f"add chain {table} {_chain(port)}\n{_in_turn(table, port, targets)}{way}"
+
+
+def _in_turn(table: Table, port: Port, targets: frozenset[Target]) -> str:
+    turns = ", ".join(f"{turn} : {address} . {number}" for turn, (address, number) in enumerate(sorted(targets)))
+    deal = f"dnat {table.family} to numgen inc mod {len(targets)} map {{ {turns} }}"
+    return f"add rule {table} {_chain(port)} meta l4proto {port.protocol} {deal}\n"
+
+
+def _shut(table: Table, port: Port, targets: frozenset[Target]) -> str:
+    if len(targets) <= 1:
+        return elements("delete", table, "single", (port.key for _ in targets))
+    return elements("delete", table, "several", [port.key]) + f"delete chain {table} {_chain(port)}\n"
+
+
+def _chain(port: Port) -> str:
+    return f"port_{port.protocol}_{port.number}"

@@ -1,0 +1,51 @@
+"""The switches in `/proc/sys/net` that make the machine a router, in the calling thread's network namespace.
+
+Nothing is switched back: others may have come to rely on it.
+"""
+
+from contextlib import suppress
+from pathlib import Path
+
+from pyswarm.proto.errors import FailedPrecondition
+
+_ROOT = Path("/proc/sys/net")
+_AS_HOST, _AS_ROUTER_TOO = "1", "2"
+"""Values of `accept_ra`."""
+
+
+def has_ipv6() -> bool:
+    """Whether the kernel has IPv6, be it switched off for some links or all."""
+    return (_ROOT / "ipv6/conf").is_dir()
+
+
+def set_of_link(version: str, link: str, **values: int) -> None:
+    """Set switches of one link; `version` is "ipv4" or "ipv6"."""
+    for name, value in values.items():
+        file = _ROOT / version / "conf" / link / name
+        if file.read_text().strip() != str(value):
+            file.write_text(str(value))
+
+
+def forward_ipv4() -> None:
+    (_ROOT / "ipv4/ip_forward").write_text("1")
+
+
+def forward_ipv6() -> None:
+    """Have the kernel forward IPv6, and go on listening to routers on the links where it does now.
+
+    A machine that forwards takes itself for a router: it would drop the default route that it was advertised.
+    """
+    if not has_ipv6():
+        raise FailedPrecondition(
+            "this node's kernel has no IPv6",
+            remedy="Start the machine without `ipv6.disable=1`, or keep networks with IPv6 off this node.",
+        )
+    links = _ROOT / "ipv6/conf"
+    if (links / "all/forwarding").read_text().strip() != "0":
+        return
+    for link in links.iterdir():
+        with suppress(FileNotFoundError):  # the link has gone since
+            is_host = (link / "forwarding").read_text().strip() == "0"
+            if is_host and link.name != "all" and (link / "accept_ra").read_text().strip() == _AS_HOST:
+                (link / "accept_ra").write_text(_AS_ROUTER_TOO)
+    (links / "all/forwarding").write_text("1")

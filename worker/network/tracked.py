@@ -1,0 +1,68 @@
+"""Have the kernel forget what it remembers of ways to this node's tasks when those ways lead nowhere.
+
+Only the first packet is dealt out: who keeps sending over UDP would never reach another task. Methods block for a
+moment, as the kernel walks its whole table for each question. What was handed to other nodes is in mesh/handed.py.
+"""
+
+import socket
+from collections.abc import Callable, Collection, Iterable
+from functools import cache
+from ipaddress import IPv4Network
+
+from pyswarm.worker.network import listeners
+from pyswarm.worker.network.conntrack import Conntrack
+from pyswarm.worker.network.conversation import Conversation
+from pyswarm.worker.network.plan import IPV4, Family
+from pyswarm.worker.network.ports import Opened, OpenPorts, Port, Target, is_astray
+
+ANY = 0
+"""As a port's number: all of its family and protocol."""
+
+_QUESTIONS_MAX = 4
+"""About more ports than these the kernel is asked at once."""
+
+
+class Tracked:
+    """In the namespace of the thread that makes it."""
+
+    def __init__(self) -> None:
+        self._conntrack = Conntrack()
+
+    def mend_conversations(self, ports: Iterable[Port], own: OpenPorts, subnets: Collection[IPv4Network]) -> None:
+        """Have those who talk to `ports` over UDP be dealt to a task anew, unless theirs is still there."""
+        is_own = cache(listeners.is_own)
+        self.forget(
+            [port for port in ports if port.protocol == "udp"],
+            lambda port, conversation: is_astray(conversation, own.targets(port), subnets, is_own),
+        )
+
+    def forget_connections_to(self, gone: Opened) -> None:
+        """Have the next packet of a connection to a task that is gone reach one that resets it."""
+        self.forget(
+            [port for port, _ in gone if port.protocol != "udp"],
+            lambda port, each: each.was_dealt and (port, Target(each.partner_address, each.partner_port)) in gone,
+        )
+
+    def forget(self, ports: Iterable[Port], is_to_go: Callable[[Port, Conversation], bool]) -> None:
+        """Forget those conversations with `ports` that are to go."""
+        for port, conversation in self.with_ports(ports):
+            if is_to_go(port, conversation):
+                self._conntrack.forget(conversation)
+
+    def with_ports(self, ports: Iterable[Port]) -> list[tuple[Port, Conversation]]:
+        """Return what was begun with a packet to one of `ports`, at any address."""
+        asked: dict[tuple[Family, str], set[int]] = {}
+        for port in ports:
+            asked.setdefault((port.family, port.protocol), set()).add(port.number)
+        return [
+            (Port(family, protocol, conversation.port), conversation)
+            for (family, protocol), numbers in sorted(asked.items())
+            for number in ([ANY] if ANY in numbers or len(numbers) > _QUESTIONS_MAX else sorted(numbers))
+            for conversation in self._conntrack.conversations(
+                number, protocol=protocol, family=socket.AF_INET if family == IPV4 else socket.AF_INET6
+            )
+            if ANY in numbers or conversation.port in numbers
+        ]
+
+    def close(self) -> None:
+        self._conntrack.close()
