@@ -43,14 +43,19 @@ class Tracked:
             lambda port, each: each.was_dealt and (port, Target(each.partner_address, each.partner_port)) in gone,
         )
 
-    def forget(self, ports: Iterable[Port], is_to_go: Callable[[Port, Conversation], bool]) -> None:
+    def forget(
+        self, ports: Iterable[Port], is_to_go: Callable[[Port, Conversation], bool], *, but_connected: bool = False
+    ) -> None:
         """Forget those conversations with `ports` that are to go."""
-        for port, conversation in self.with_ports(ports):
+        for port, conversation in self.with_ports(ports, but_connected=but_connected):
             if is_to_go(port, conversation):
                 self._conntrack.forget(conversation)
 
-    def with_ports(self, ports: Iterable[Port]) -> list[tuple[Port, Conversation]]:
-        """Return what was begun with a packet to one of `ports`, at any address."""
+    def with_ports(self, ports: Iterable[Port], *, but_connected: bool = False) -> list[tuple[Port, Conversation]]:
+        """Return what was begun with a packet to one of `ports`, at any address.
+
+        `but_connected`: without the connections that were answered, of which a busy port has very many.
+        """
         asked: dict[tuple[Family, str], set[int]] = {}
         for port in ports:
             asked.setdefault((port.family, port.protocol), set()).add(port.number)
@@ -59,7 +64,10 @@ class Tracked:
             for (family, protocol), numbers in sorted(asked.items())
             for number in ([ANY] if ANY in numbers or len(numbers) > _QUESTIONS_MAX else sorted(numbers))
             for conversation in self._conntrack.conversations(
-                number, protocol=protocol, family=socket.AF_INET if family == IPV4 else socket.AF_INET6
+                number,
+                protocol=protocol,
+                family=socket.AF_INET if family == IPV4 else socket.AF_INET6,
+                only_unanswered=but_connected and protocol != "udp",
             )
             if ANY in numbers or conversation.port in numbers
         ]

@@ -24,10 +24,11 @@ class Handed:
 
     def mend(self, picture: Picture, ports: Iterable[Port]) -> None:
         """Look at what goes to ports that some node has given up, or that are dealt since now or no longer."""
-        self._tracked.forget(ports, partial(_is_to_go, picture, cache(listeners.is_own)))
+        self._tracked.forget(ports, partial(_is_to_go, picture, cache(listeners.is_own)), but_connected=True)
 
     def mend_all(self, picture: Picture, families: Collection[Family]) -> None:
-        self.mend(picture, _all_of(families))
+        """Look at everything: after a node was lost, and when nothing is known of what went before."""
+        self._tracked.forget(_all_of(families), partial(_is_to_go, picture, cache(listeners.is_own)))
 
     def forget_all(self) -> None:
         self._tracked.forget(_all_of(FAMILIES), lambda _, each: _way_from_here(each) is not None)

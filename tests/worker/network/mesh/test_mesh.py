@@ -394,6 +394,8 @@ def test_the_mesh_outlasts_its_last_share_only_for_connections_that_are_open(tmp
             assert echoes(connection)
             second.programs["only"].end()
             assert connection.recv(1) == b""
+        first.look()
+        assert "pswmesh" not in first.machine.ip("link")
     finally:
         made.end()
 
