@@ -2,6 +2,7 @@
 
 import socket
 import struct
+from ipaddress import IPv6Address
 
 from pyswarm.worker.network.netlink import attribute
 
@@ -44,4 +45,5 @@ def read_number(value: bytes | None) -> int:
 
 
 def read_address(value: bytes | None) -> str:
-    return socket.inet_ntop(socket.AF_INET if len(value) == 4 else socket.AF_INET6, value) if value else ""
+    # Not `socket.inet_ntop`: importing PySyncObj replaces that by a function for Windows.
+    return socket.inet_ntoa(value) if len(value) == 4 else str(IPv6Address(value)) if value else ""
