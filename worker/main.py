@@ -13,7 +13,6 @@ import gc
 import signal
 import sys
 from collections.abc import Awaitable
-from functools import partial
 from typing import Any
 
 import uvloop
@@ -23,6 +22,8 @@ from pyswarm.proto.clock import SYSTEM_CLOCK
 from pyswarm.proto.codec.node_settings.record import NodeSettings
 from pyswarm.proto.entropy import SYSTEM_ENTROPY
 from pyswarm.proto.errors import FailedPrecondition, SwarmError
+from pyswarm.proto.model.networks import DataPath
+from pyswarm.proto.model.objects import NodeDescription
 from pyswarm.proto.model.states import Role
 from pyswarm.proto.node_record import NodeRecord, read_node_record
 from pyswarm.proto.paths import NodePaths
@@ -42,7 +43,8 @@ from pyswarm.worker.agent.logs import LogPublisher
 from pyswarm.worker.agent.reporter import Reporter
 from pyswarm.worker.agent.role import NodeRole, RoleStanding
 from pyswarm.worker.agent.session import Sessions
-from pyswarm.worker.network.node_network import NodeNetwork
+from pyswarm.worker.network.networks import Networks
+from pyswarm.worker.network.path.describe import data_path_of
 from pyswarm.worker.runtime.client import RuntimeClient
 from pyswarm.worker.secrets.files import SecretFiles
 from pyswarm.worker.volumes.kept import KeptVolumes
@@ -57,7 +59,8 @@ class WorkerDaemon:
     def __init__(self, paths: NodePaths, node: NodeRecord, settings: NodeSettings) -> None:
         self._paths = paths
         self._node = node
-        describe = partial(describe_node, declared_in(settings))
+        self._declared = declared_in(settings)
+        self._data_path = self._look_at_data_path()
         self._role = NodeRole(
             RoleStanding(Role.MANAGER if node.is_manager else Role.WORKER, node.promotions),
             settle=self._settle,
@@ -68,7 +71,7 @@ class WorkerDaemon:
         )
         self._contact = Contact()
         self._runtime = RuntimeClient(paths.runtime_socket)
-        self._network = NodeNetwork.of_node(paths, settings)
+        self._network = Networks(paths, settings, self._data_path)
         self._reporter = Reporter()
         self._journal = Journal(paths.worker / "tasks")
         self._agent = Agent(
@@ -80,7 +83,7 @@ class WorkerDaemon:
             reporter=self._reporter,
             clock=SYSTEM_CLOCK,
             node_id=node.node_id,
-            node=describe(),
+            node=describe_node(self._declared),
         )
         # Of its own: a renewal drops its channel, and must not end the session it was asked for in.
         self._renewal_pool = ManagerPool(self._pool.addresses, lambda: channel_credentials(paths.certificates))
@@ -96,11 +99,12 @@ class WorkerDaemon:
             agent=self._agent,
             reporter=self._reporter,
             entropy=SYSTEM_ENTROPY,
-            describe=describe,
+            describe=self._describe,
             addr=node.advertise_addr,
             on_message=self._told,
             contact=self._contact,
             may_try=self._credentials.until_valid,
+            troubles=self._network.troubles,
         )
         self._logs = LogPublisher(pool=self._pool, runtime=self._runtime, has_contact=self._contact.is_made)
         self._was_told = False
@@ -125,6 +129,7 @@ class WorkerDaemon:
     async def leave(self) -> None:
         """Take this node out of its cluster as far as managers can be reached, and clean up here in any case."""
         self._sessions.open_no_more()
+        await _if_possible(self._sessions.withdraw())
         if self._role.may_be_manager:
             await _if_possible(self._leave_group())
         await _if_possible(self._sessions.say_goodbye(for_good=True))
@@ -137,6 +142,7 @@ class WorkerDaemon:
         would count as one more restart, and some of the next ones would be sent to this node.
         """
         self._reporter.fall_silent()
+        await _if_possible(self._sessions.withdraw())
         await self._agent.end_tasks()
         self._sessions.open_no_more()
         await _if_possible(self._sessions.say_goodbye(for_good=False))
@@ -144,6 +150,20 @@ class WorkerDaemon:
     async def pause(self) -> None:
         """Tell the managers that this daemon is about to be restarted: then they move no task meanwhile."""
         await _if_possible(self._sessions.announce_restart())
+
+    def _look_at_data_path(self) -> DataPath:
+        node = self._node
+        # Towards an address of its own the machine sends from that one; the advertised one may be a router's, though.
+        towards = node.advertise_addr or (node.managers[0].addr if node.managers else "")
+        return data_path_of(self._paths, address=node.data_path_addr, towards=towards)
+
+    def _describe(self) -> NodeDescription:
+        """Describe the node for a new session. If it has another address by now, the next worker moves its tunnels."""
+        now = self._look_at_data_path()
+        if now.address and (now.address, now.mtu) != (self._data_path.address, self._data_path.mtu):
+            log.warning("the node's way to the others has changed: beginning anew", address=now.address, mtu=now.mtu)
+            signal.raise_signal(signal.SIGTERM)
+        return describe_node(self._declared, now if now.address else self._data_path)
 
     async def _leave_group(self) -> None:
         """Ask this node's own manager, which alone has a manager's certificate. One that is locked does not answer."""

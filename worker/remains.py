@@ -10,16 +10,17 @@ from typing import Any
 
 from pyswarm.proto import one_shot
 from pyswarm.proto.errors import NotFound
+from pyswarm.proto.model.networks import DataPath
 from pyswarm.proto.paths import NodePaths
 from pyswarm.proto.settings_file import begin_with_settings
 from pyswarm.proto.timeouts import repair_timeouts
-from pyswarm.worker.network.node_network import NodeNetwork
+from pyswarm.worker.network.networks import Networks
 from pyswarm.worker.runtime.client import RuntimeClient
 from pyswarm.worker.runtime.port import RuntimePort
 from pyswarm.worker.secrets.files import SecretFiles
 
 
-async def remove_remains(runtime: RuntimePort, network: NodeNetwork, secrets: SecretFiles) -> int:
+async def remove_remains(runtime: RuntimePort, network: Networks, secrets: SecretFiles) -> int:
     """Leave nothing of any task; return how many containers there were. Nobody is left to wait for a grace period."""
     tasks = [container.id for container in await runtime.containers() if "pyswarm.task" in container.config.labels]
     for container_id in tasks:
@@ -27,7 +28,6 @@ async def remove_remains(runtime: RuntimePort, network: NodeNetwork, secrets: Se
             await runtime.remove(container_id, force=True)
         except NotFound:
             continue
-    await network.start({})
     await network.remove_everything()
     await secrets.remove_everything()
     return len(tasks)
@@ -35,7 +35,7 @@ async def remove_remains(runtime: RuntimePort, network: NodeNetwork, secrets: Se
 
 async def _remove(paths: NodePaths) -> dict[str, Any]:
     settings = begin_with_settings(paths, component="remains")
-    runtime, network = RuntimeClient(paths.runtime_socket), NodeNetwork.of_node(paths, settings)
+    runtime, network = RuntimeClient(paths.runtime_socket), Networks(paths, settings, DataPath())
     try:
         return {"containers": await remove_remains(runtime, network, SecretFiles(paths.run / "secrets"))}
     finally:

@@ -31,14 +31,13 @@ from pyswarm.agent_runtime.kernel.program import Program
 from pyswarm.agent_runtime.kernel.seccomp import SeccompFilters
 from pyswarm.agent_runtime.volume.declared import mounts_of
 from pyswarm.agent_runtime.volume.volumes import Volumes
+from pyswarm.proto.codec.name_servers import RESOLVER_FILES
 from pyswarm.proto.errors import NotFound
 from pyswarm.proto.model.networks import HOST
 from pyswarm.proto.v1 import types_pb2 as types
 
 _DIRECTORY = os.O_DIRECTORY | os.O_CLOEXEC
 _NEW = os.O_CREAT | os.O_TRUNC
-_RESOLVER_FILES = ("/etc/resolv.conf", "/run/systemd/resolve/resolv.conf")
-"""With systemd-resolved the first names only its own address on the loopback, the second the servers that it asks."""
 
 
 @dataclass
@@ -212,7 +211,7 @@ def _etc_files(record: Record, spec: Spec) -> dict[str, str]:
     }
 
 
-def machines_resolver(files: Sequence[str | Path] = _RESOLVER_FILES) -> str:
+def machines_resolver(files: Sequence[str | Path] = RESOLVER_FILES) -> str:
     """Return the first of these files that names a server which containers can reach; the first of all if none does."""
     first = None
     for file in files:

@@ -10,6 +10,9 @@ from typing import Final
 OWN_RESOLVER: Final = "127.0.0.11"
 """Where a container on a network asks for names, as with Docker: programs' configurations name it."""
 
+RESOLVER_FILES: Final = ("/etc/resolv.conf", "/run/systemd/resolve/resolv.conf")
+"""With systemd-resolved the first names only its own address on the loopback, the second the servers that it asks."""
+
 
 def name_servers(resolv_conf: str) -> list[str]:
     """Return the addresses behind `nameserver`, in their order."""

@@ -123,9 +123,11 @@ def test_the_runtime_daemon_never_forks() -> None:
     assert not found
 
 
-@pytest.mark.parametrize("module", ["pyswarm.worker.node", "pyswarm.agent_runtime.container.spawner.main"])
+@pytest.mark.parametrize(
+    "module", ["pyswarm.worker.node", "pyswarm.worker.names.main", "pyswarm.agent_runtime.container.spawner.main"]
+)
 def test_what_outlives_everything_else_needs_the_standard_library_only(module: str) -> None:
-    """The node supervisor and the spawners must start, and stay small, whatever is wrong with the rest."""
+    """Supervisor, name server and spawners must start, and stay small, whatever is wrong with the rest."""
     assert module in modules()
     foreign = {
         f"{' -> '.join(chain)} imports {name}"

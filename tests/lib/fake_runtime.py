@@ -1,14 +1,16 @@
 """A runtime and a network for the agent's tests: they keep containers in memory and do what a test tells them."""
 
 import asyncio
+import socket
 from collections.abc import AsyncIterator, Callable, Sequence
-from pathlib import Path
 
 from pyswarm.proto.errors import NotFound, SwarmError, Unavailable
 from pyswarm.proto.model.spec import PortConfig
 from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.proto.v1 import types_pb2
-from pyswarm.worker.network.node_network import Attachment
+from pyswarm.worker.network.networks import Joined
+from pyswarm.worker.network.views import News
+from pyswarm.worker.network.wiring import Wish
 from pyswarm.worker.runtime.port import Executed
 
 
@@ -128,21 +130,33 @@ class FakeRuntime:
 
 
 class FakeNetwork:
-    """What a controller needs of `NodeNetwork`: attachments and published ports by task."""
+    """What an agent needs of `Networks`: who has joined, published ports by task, and the news it was given."""
 
     def __init__(self) -> None:
         self.attached: set[str] = set()
         self.published: dict[str, Sequence[PortConfig]] = {}
+        self.news: list[News] = []
+        self.is_in_force = asyncio.Event()
+        self.is_in_force.set()
 
     async def keep(self) -> None:
         """Nobody takes anything away."""
 
-    async def attach(self, task_id: str) -> Attachment:
-        self.attached.add(task_id)
-        return Attachment(namespace=Path(f"/run/netns/{task_id}"), address="172.30.0.2", gateway="172.30.0.1")
+    def take(self, news: News) -> None:
+        self.news.append(news)
 
-    def address_of(self, task_id: str) -> str:
-        return "127.0.0.1"
+    async def in_force(self) -> None:
+        await self.is_in_force.wait()
+
+    async def join(self, wish: Wish) -> Joined:
+        self.attached.add(wish.id)
+        return Joined(f"/run/netns/{wish.id}", "172.30.0.2", "172.30.0.1", has_names=bool(wish.places))
+
+    async def way_to(self, wish: Wish) -> tuple[str, socket.socket]:
+        return "127.0.0.1", socket.socket()
+
+    async def check(self, ports: Sequence[PortConfig]) -> None:
+        """No process has a port."""
 
     async def publish(self, task_id: str, ports: Sequence[PortConfig]) -> None:
         self.published[task_id] = ports
@@ -150,5 +164,5 @@ class FakeNetwork:
     async def unpublish(self, task_id: str) -> None:
         self.published.pop(task_id, None)
 
-    async def detach(self, task_id: str) -> None:
+    async def leave(self, task_id: str) -> None:
         self.attached.discard(task_id)

@@ -15,15 +15,15 @@ from pyswarm.proto.model.objects import NodeDescription, TaskStatus
 from pyswarm.proto.model.states import TaskState
 from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.worker.agent.assignments import Told
-from pyswarm.worker.agent.container_config import published_ports
 from pyswarm.worker.agent.controller import TaskController
 from pyswarm.worker.agent.holdings import Belongings, holdings
 from pyswarm.worker.agent.images import Images
 from pyswarm.worker.agent.journal import Accepted, Journal
+from pyswarm.worker.agent.network_wish import published_ports, wish_of
 from pyswarm.worker.agent.record import lets_connections_in
 from pyswarm.worker.agent.reporter import Reporter
 from pyswarm.worker.agent.workplace import Workplace
-from pyswarm.worker.network.node_network import NodeNetwork
+from pyswarm.worker.network.networks import Networks
 from pyswarm.worker.runtime.port import RuntimePort
 from pyswarm.worker.secrets.files import SecretFiles
 from pyswarm.worker.volumes.kept import KeptVolumes
@@ -46,7 +46,7 @@ class Agent:
         self,
         *,
         runtime: RuntimePort,
-        network: NodeNetwork,
+        network: Networks,
         secrets: SecretFiles,
         volumes: KeptVolumes,
         journal: Journal,
@@ -71,6 +71,7 @@ class Agent:
         """Who keeps what tasks need here, by its kind."""
         self._controllers: dict[str, TaskController] = {}
         self._group: asyncio.TaskGroup | None = None
+        self._keeping: asyncio.Task[None] | None = None
         self._containers: dict[str, pb.Container] = {}
         self._empty = asyncio.Event()
         self._is_ending = False
@@ -80,7 +81,7 @@ class Agent:
         """Resume the journal's tasks and drive all tasks until cancelled."""
         accepted = self._at.journal.load()
         await self._at.network.start(
-            {a.task.id: published_ports(a) if lets_connections_in(a) else () for a in accepted}
+            {wish_of(a): published_ports(a) if lets_connections_in(a) else () for a in accepted}
         )
         await self._first_look()
         async with asyncio.TaskGroup() as group:
@@ -89,7 +90,7 @@ class Agent:
                 self._begin(task)
             self._resumed.set()
             group.create_task(self._watch_containers(), name="watch-containers")
-            group.create_task(self._at.network.keep(), name="keep-network")
+            self._keeping = group.create_task(self._at.network.keep(), name="keep-network")
 
     async def resumed(self) -> None:
         """Return once the journal's tasks are known with their containers, which takes the runtime: only then can
@@ -100,6 +101,8 @@ class Agent:
 
     def take(self, told: Told) -> None:
         """Do what managers say. What tasks need comes before them and goes after them (swarm mistake 44)."""
+        if told.networks:
+            self._at.network.take(told.networks)
         if told.is_complete:
             for kind, keeper in self._keepers.items():
                 keeper.keep_only(told.needs.get(kind, {}))
@@ -116,6 +119,10 @@ class Agent:
                 self._keepers[kind].forget((id,))
         for task_id, why in told.unread.items():
             self.refuse(task_id, why)
+
+    async def networks_in_force(self) -> None:
+        """Return once what managers have told of networks so far is in force here."""
+        await self._at.network.in_force()
 
     def assign_all(self, assignments: Iterable[Accepted], unread: Collection[str] = ()) -> None:
         """Take a COMPLETE set: what is not in it must go, also containers nobody remembers (swarm mistake 45).
@@ -179,6 +186,10 @@ class Agent:
             self._empty.clear()
             await self._empty.wait()
         await self._at.secrets.remove_everything()
+        if self._keeping is not None:
+            # Else it would set up again what is taken away.
+            self._keeping.cancel()
+            await asyncio.wait({self._keeping})
         # The last: its file tells pyswarmd whether anything is left.
         await self._at.network.remove_everything()
 

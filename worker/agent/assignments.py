@@ -15,11 +15,13 @@ from msgspec import Struct
 from pyswarm.proto.codec.messages import check_understood, from_message
 from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.log import get_logger
+from pyswarm.proto.model.network_views import MeshNews, NetworkNews, OwnPlace
 from pyswarm.proto.model.objects import Task
 from pyswarm.proto.model.spec import PortConfig, TaskSpec
 from pyswarm.proto.v1 import dispatcher_pb2 as pb
 from pyswarm.proto.v1 import types_pb2
 from pyswarm.worker.agent.journal import Accepted
+from pyswarm.worker.network.views import News
 from pyswarm.worker.secrets.files import Template
 
 log = get_logger(__name__)
@@ -27,7 +29,7 @@ log = get_logger(__name__)
 SPECS_KEPT = 256
 """Specs that came with tasks, kept for further tasks of the same service."""
 
-KINDS: Final = ("task", "payload", "volume")
+KINDS: Final = tuple(member.name for member in pb.Assignment.DESCRIPTOR.oneofs_by_name["what"].fields)
 """What managers may send this node, as it tells them when it opens a session."""
 
 
@@ -36,7 +38,10 @@ def _content(payload: pb.Payload) -> bytes:
 
 
 NEEDS: Final[Mapping[str, Callable[[Any], object]]] = {"payload": _content, "volume": lambda kept: kept.service}
-"""How each kind is read that is no task. Whoever keeps it (`Agent`) is handed what comes out, by its id."""
+"""How each kind is read that is kept by its id. Whoever keeps it (`Agent`) is handed what comes out."""
+
+_OF_NETWORKS: Final = ("place", "network", "mesh")
+"""The kinds that are news for the node's network: each builds on those before it."""
 
 
 class Told(Struct, frozen=True):
@@ -50,26 +55,39 @@ class Told(Struct, frozen=True):
     """By kind and id."""
     withdrawn: tuple[tuple[str, str], ...] = ()
     """Kind and id, in this order: what tasks needed goes after them."""
+    networks: News = News()
 
 
 def read_assignments(message: pb.AssignmentsMessage) -> Told:
     tasks: list[Accepted] = []
     unread: dict[str, str] = {}
     needs: dict[str, dict[str, object]] = {kind: {} for kind in NEEDS}
+    news: dict[str, list[Any]] = {kind: [] for kind in _OF_NETWORKS}
     for kind, what in _assigned(message):
         if kind == "task":
             try:
                 tasks.append(_accepted(what))
             except InvalidArgument as error:
                 unread[what.task.id] = f"{error.message}: this node runs an older version than the managers"
+        elif kind in news:
+            news[kind].append(what)
         else:
             needs[kind][what.id] = NEEDS[kind](what)
+    is_complete, withdrawn = message.type == pb.AssignmentsMessage.COMPLETE, tuple(_withdrawn(message))
     return Told(
-        is_complete=message.type == pb.AssignmentsMessage.COMPLETE,
+        is_complete=is_complete,
         tasks=tuple(tasks),
         unread=unread,
         needs=needs,
-        withdrawn=tuple(_withdrawn(message)),
+        withdrawn=withdrawn,
+        networks=News(
+            is_complete=is_complete,
+            place=from_message(news["place"][-1], OwnPlace) if news["place"] else None,
+            networks=tuple(from_message(each, NetworkNews) for each in news["network"]),
+            mesh=tuple(from_message(each, MeshNews) for each in news["mesh"]),
+            gone_networks=tuple(id for kind, id in withdrawn if kind == "network"),
+            is_mesh_gone=any(kind == "mesh" for kind, _ in withdrawn),
+        ),
     )
 
 

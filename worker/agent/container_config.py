@@ -5,13 +5,16 @@ from collections.abc import Mapping, Sequence
 from msgspec.structs import replace
 
 from pyswarm.proto.codec.messages import to_message
+from pyswarm.proto.codec.name_servers import OWN_RESOLVER
 from pyswarm.proto.codec.placeholders import filled_in
+from pyswarm.proto.model.networks import HOST
 from pyswarm.proto.model.objects import NodeDescription
 from pyswarm.proto.model.resources import GenericResource
 from pyswarm.proto.model.spec import HOST_GATEWAY, ContainerSpec, Mount
 from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.proto.v1 import types_pb2
 from pyswarm.worker.agent.journal import Accepted
+from pyswarm.worker.network.networks import Joined
 
 
 def container_config(
@@ -19,18 +22,15 @@ def container_config(
     *,
     node_id: str,
     node: NodeDescription,
-    namespace: str,
-    gateway: str,
-    address: str = "",
+    joined: Joined,
     files: Sequence[Mount] = (),
 ) -> pb.ContainerConfig:
-    """Return the runtime's configuration for a task that joins the network namespace at `namespace` with `address`.
+    """Return the runtime's configuration for a task that has `joined` its networks.
 
-    `gateway` is where the node itself is found from in there: extra hosts call it `host-gateway`.
     `files` are mounted besides what the spec asks for: its secrets and configs.
     """
     spec, task = with_values(accepted, values_of(accepted, node_id, node)), accepted.task
-    hostname = spec.hostname or task.id[:12]
+    hostname = spec.hostname or (node.hostname if joined.namespace == HOST else task.id[:12])
     limits = accepted.spec.resources.limits
     labels = {
         **spec.labels,
@@ -56,15 +56,15 @@ def container_config(
         read_only=spec.read_only,
         init=spec.init,
         limits=to_message(limits, types_pb2.Resources),
-        network_namespace=namespace,
+        network_namespace=joined.namespace,
         stop_signal=spec.stop_signal,
         stop_grace_period_seconds=spec.stop_grace_period_seconds,
-        dns_servers=spec.dns_servers,
+        # The node's name server asks the service's own for what it does not know.
+        dns_servers=(OWN_RESOLVER,) if joined.has_names else spec.dns_servers,
         dns_search=spec.dns_search,
         dns_options=spec.dns_options,
-        machines_resolver=gateway,
-        # Programs of a cluster tell each other the address that they find for their own name.
-        extra_hosts=(*_extra_hosts(spec, gateway), *((f"{hostname}:{address}",) if address else ())),
+        machines_resolver=joined.gateway,
+        extra_hosts=_extra_hosts(spec, hostname, joined),
         sysctls=spec.sysctls,
         ulimits=[to_message(limit, types_pb2.Ulimit) for limit in spec.ulimits],
         tty=spec.tty,
@@ -89,9 +89,12 @@ def _docker_labels(accepted: Accepted, node_id: str) -> dict[str, str]:
     }
 
 
-def _extra_hosts(spec: ContainerSpec, gateway: str) -> list[str]:
+def _extra_hosts(spec: ContainerSpec, hostname: str, joined: Joined) -> list[str]:
+    """A container that cannot reach its node has no name for it."""
     named = (host.partition(":") for host in spec.extra_hosts)
-    return [f"{name}:{gateway if address == HOST_GATEWAY else address}" for name, _, address in named]
+    hosts = [(name, joined.gateway if address == HOST_GATEWAY else address) for name, _, address in named]
+    # Programs of a cluster tell each other the address that they find for their own name.
+    return [f"{name}:{address}" for name, address in (*hosts, (hostname, joined.address)) if address]
 
 
 def _resource_variables(pieces: Sequence[GenericResource]) -> tuple[str, ...]:
@@ -143,8 +146,3 @@ def task_name(accepted: Accepted) -> str:
     """Return `service.slot.task`, or with the node instead of the slot for a global service (SwarmKit api/naming)."""
     task = accepted.task
     return f"{accepted.service_name}.{task.slot or task.node_id}.{task.id}"
-
-
-def published_ports(accepted: Accepted) -> list[tuple[str, int, int]]:
-    """Return (protocol, published, target) of each published port."""
-    return [(p.protocol, p.published_port, p.target_port) for p in accepted.ports if p.published_port]

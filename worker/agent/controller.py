@@ -12,10 +12,11 @@ from pyswarm.proto.log import get_logger
 from pyswarm.proto.model.objects import TaskStatus
 from pyswarm.proto.model.states import TaskState
 from pyswarm.proto.v1 import runtime_pb2 as pb
-from pyswarm.worker.agent.container_config import published_ports
 from pyswarm.worker.agent.health_watch import HealthWatch
 from pyswarm.worker.agent.holdings import Belongings, Holding
 from pyswarm.worker.agent.journal import Accepted
+from pyswarm.worker.agent.listening import until_listening
+from pyswarm.worker.agent.network_wish import expected_ports, is_dealt_to, published_ports
 from pyswarm.worker.agent.new_files import NewFiles
 from pyswarm.worker.agent.record import TaskRecord, lets_connections_in
 from pyswarm.worker.agent.steps import Step, final_status, next_step
@@ -26,6 +27,10 @@ log = get_logger(__name__)
 
 RETRY_SECONDS = 1.0
 """Pause after a step that failed for a passing reason: the runtime is restarting."""
+
+LAST_CONNECTIONS_SECONDS = 0.1
+"""The least drain delay of a task that was dealt connections: those of the last moment reach its program, and short
+requests are answered, before it is told to stop."""
 
 
 class TaskController:
@@ -183,12 +188,21 @@ class TaskController:
     async def _start(self, *, is_gated: bool) -> None:
         if self._record.state < TaskState.STARTING:
             self._note(TaskState.STARTING, "starting: waiting for its health check" if is_gated else "starting")
-        if not is_gated:
-            # Before it starts, so that a port that cannot be had costs no start.
+        exposed = self._health.image.exposed_tcp_ports if self._health.image is not None else ()
+        expected = frozenset() if is_gated else expected_ports(self._record.accepted, exposed)
+        # Before it starts, so that a port that cannot be had costs no start.
+        if expected:
+            await self._at.network.check(published_ports(self._record.accepted))
+        elif not is_gated:
             await self._open()
         # A task runs once: not even a power cut may make one forget that its container was started.
         await self._at.journal.synced()
         await self._container.start()
+        if expected and self._container.seen is not None:
+            await until_listening(self._container.seen.pid, expected, goes_on=self._is_to_serve)
+
+    def _is_to_serve(self) -> bool:
+        return self._is_assigned and self._record.desired <= TaskState.COMPLETE and self._container.is_running
 
     async def _open(self) -> None:
         await self._at.network.publish(self.task_id, published_ports(self._record.accepted))
@@ -204,8 +218,9 @@ class TaskController:
         await self._shut()
         self._health.end()
         spec = self._record.accepted.spec.container_spec
-        if was_open and spec.drain_delay_seconds:
-            await self._container.wait_for_end(spec.drain_delay_seconds)
+        delay = max(spec.drain_delay_seconds, LAST_CONNECTIONS_SECONDS if is_dealt_to(self._record.accepted) else 0.0)
+        if was_open and delay:
+            await self._container.wait_for_end(delay)
         await self._container.end(spec)
         await self._note_end(was_asked=True)
 

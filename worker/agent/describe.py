@@ -9,6 +9,7 @@ from types import MappingProxyType
 from typing import NamedTuple
 
 from pyswarm.proto.codec.node_settings.record import NodeSettings
+from pyswarm.proto.model.networks import DataPath
 from pyswarm.proto.model.objects import NodeDescription
 from pyswarm.proto.model.resources import GenericResource, Platform, Resources
 from pyswarm.proto.version import VERSION
@@ -28,7 +29,7 @@ def declared_in(settings: NodeSettings) -> DeclaredNode:
     return DeclaredNode(dict(settings.labels), settings.node_generic_resources)
 
 
-def describe_node(declared: DeclaredNode = NOTHING_DECLARED) -> NodeDescription:
+def describe_node(declared: DeclaredNode = NOTHING_DECLARED, data_path: DataPath | None = None) -> NodeDescription:
     """Return the node's description. Capacity is the whole machine's; nothing is held back for the system."""
     return NodeDescription(
         hostname=socket.gethostname(),
@@ -41,6 +42,7 @@ def describe_node(declared: DeclaredNode = NOTHING_DECLARED) -> NodeDescription:
         ),
         engine_version=VERSION,
         engine_labels=declared.engine_labels,
+        data_path=data_path,
     )
 
 

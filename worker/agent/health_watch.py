@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Callable
+from functools import partial
 
 from pyswarm.proto.codec.messages import from_message
 from pyswarm.proto.errors import SwarmError, Unavailable
@@ -10,6 +11,7 @@ from pyswarm.proto.model.spec import ContainerSpec, HealthConfig
 from pyswarm.proto.model.states import TaskState
 from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.worker.agent.checks import Checks
+from pyswarm.worker.agent.network_wish import wish_of
 from pyswarm.worker.agent.probes import ProbeResult, probe_container
 from pyswarm.worker.agent.record import TaskRecord, lets_connections_in
 from pyswarm.worker.agent.task_container import TaskContainer
@@ -79,8 +81,8 @@ class HealthWatch:
     async def _probe(self, config: HealthConfig) -> ProbeResult | None:
         if not self._container.is_running:
             return None
-        task_id = self._record.task_id
-        return await probe_container(self._at.runtime, task_id, config, self._at.network.address_of(task_id))
+        way = partial(self._at.network.way_to, wish_of(self._record.accepted))
+        return await probe_container(self._at.runtime, self._record.task_id, config, way)
 
     async def _report(self, checks: Checks) -> None:
         """Let the runtime know what the health check says, when it does not yet: it forgets when it is restarted."""

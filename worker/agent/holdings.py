@@ -20,8 +20,9 @@ from pyswarm.proto.model.spec import Mount
 from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.worker.agent.container_config import container_config, values_of, with_values
 from pyswarm.worker.agent.journal import Accepted
+from pyswarm.worker.agent.network_wish import wish_of
 from pyswarm.worker.agent.workplace import Workplace
-from pyswarm.worker.network.node_network import Attachment
+from pyswarm.worker.network.networks import Joined
 
 log = get_logger(__name__)
 
@@ -30,7 +31,7 @@ class Given(Struct, frozen=True):
     """What has been prepared so far."""
 
     image: pb.Image | None = None
-    attachment: Attachment | None = None
+    joined: Joined | None = None
     files: tuple[Mount, ...] = ()
     container: pb.Container | None = None
 
@@ -75,10 +76,10 @@ class NetworkHolding:
         self._network = at.network
 
     async def prepare(self, task: Accepted, given: Given) -> Given:
-        return replace(given, attachment=await self._network.attach(task.task.id))
+        return replace(given, joined=await self._network.join(wish_of(task)))
 
     async def release(self, task_id: str) -> None:
-        await self._network.detach(task_id)
+        await self._network.leave(task_id)
 
 
 class FilesHolding:
@@ -112,16 +113,9 @@ class ContainerHolding:
         self._at = at
 
     async def prepare(self, task: Accepted, given: Given) -> Given:
-        assert given.attachment is not None, "a container joins its task's network"
-        config = container_config(
-            task,
-            node_id=self._at.node_id,
-            node=self._at.node,
-            namespace=str(given.attachment.namespace),
-            address=given.attachment.address,
-            gateway=given.attachment.gateway,
-            files=given.files,
-        )
+        assert given.joined is not None, "a container joins its task's network"
+        at = self._at
+        config = container_config(task, node_id=at.node_id, node=at.node, joined=given.joined, files=given.files)
         return replace(given, container=await self._at.runtime.create(task.task.id, config))
 
     async def release(self, task_id: str) -> None:

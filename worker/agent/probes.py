@@ -6,6 +6,7 @@ just ended or is paused) says nothing about the container, and is told apart fro
 
 import asyncio
 import os
+import socket
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 
@@ -31,6 +32,9 @@ class ProbeResult:
 
 Probe = Callable[[], Awaitable[ProbeResult | None]]
 """Make one probe; None when it could not be made."""
+
+Way = Callable[[], Awaitable[tuple[str, socket.socket]]]
+"""Return a container's address, and a new TCP socket that reaches it."""
 
 
 class Prober:
@@ -59,15 +63,15 @@ class Prober:
 
 
 async def probe_container(
-    runtime: RuntimePort, container_id: str, config: HealthConfig, address: str
+    runtime: RuntimePort, container_id: str, config: HealthConfig, way: Way
 ) -> ProbeResult | None:
-    """Make one probe of a running container whose address is `address`."""
+    """Make one probe of a running container."""
     kind, *words = config.test
     match kind:
         case "HTTP":
-            return await _within(config.timeout_seconds, _ask_http(address, words[0]))
+            return await _within(config.timeout_seconds, _ask_http(way, words[0]))
         case "TCP":
-            return await _within(config.timeout_seconds, _connect(address, words[0]))
+            return await _within(config.timeout_seconds, _connect(way, words[0]))
         case "CMD":
             return await _execute(runtime, container_id, tuple(words), config.timeout_seconds)
         case _:
@@ -100,16 +104,27 @@ async def _within(timeout_seconds: float, answer: Awaitable[ProbeResult]) -> Pro
         return ProbeResult(passed=False, output=os.strerror(error.errno) if error.errno else str(error))
 
 
-async def _connect(address: str, port: str) -> ProbeResult:
-    _, writer = await asyncio.open_connection(address, int(port))
+async def _opened(way: Way, port: str) -> tuple[str, asyncio.StreamReader, asyncio.StreamWriter]:
+    address, line = await way()
+    try:
+        line.setblocking(False)
+        await asyncio.get_running_loop().sock_connect(line, (address, int(port)))
+        return address, *await asyncio.open_connection(sock=line, limit=STATUS_LINE_BYTES)
+    except BaseException:
+        line.close()
+        raise
+
+
+async def _connect(way: Way, port: str) -> ProbeResult:
+    _, _, writer = await _opened(way, port)
     writer.transport.abort()
     return ProbeResult(passed=True)
 
 
-async def _ask_http(address: str, target: str) -> ProbeResult:
+async def _ask_http(way: Way, target: str) -> ProbeResult:
     """GET a page: any answer from 200 to 399 passes. HTTP/1.0, so that the server ends the connection."""
     port, _, path = target.partition("/")
-    reader, writer = await asyncio.open_connection(address, int(port), limit=STATUS_LINE_BYTES)
+    address, reader, writer = await _opened(way, port)
     try:
         writer.write(f"GET /{path} HTTP/1.0\r\nHost: {address}:{port}\r\nUser-Agent: pyswarm-probe\r\n\r\n".encode())
         await writer.drain()

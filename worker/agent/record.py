@@ -64,7 +64,12 @@ class TaskRecord:
         """
         assert state >= self.state, f"task {self.task_id} cannot go from {self.state} back to {state}"
         status = TaskStatus(
-            state=state, timestamp=self._clock.now(), message=message, err=err, container_status=_told_of(container)
+            state=state,
+            timestamp=self._clock.now(),
+            message=message,
+            err=err,
+            container_status=_told_of(container),
+            is_shut=self.accepted.is_shut and state is TaskState.RUNNING,
         )
         if state <= TaskState.STARTING:
             self._journal.write(replace(self.accepted, status=status))

@@ -34,6 +34,7 @@ from pyswarm.proto.v1 import dispatcher_pb2_grpc, types_pb2
 from pyswarm.worker.agent.agent import Agent
 from pyswarm.worker.agent.assignments import KINDS, read_assignments
 from pyswarm.worker.agent.contact import Contact
+from pyswarm.worker.agent.network_talk import NetworkTalk, Troubles
 from pyswarm.worker.agent.reporter import Reporter
 from pyswarm.worker.agent.stream import SessionEnded, SessionStream
 
@@ -75,8 +76,10 @@ class Sessions:
         on_message: OnMessage,
         contact: Contact,
         may_try: Callable[[], Awaitable[None]] = _at_once,
+        troubles: Troubles | None = None,
     ) -> None:
         """`may_try` returns when it makes sense to open a session."""
+        self._troubles = troubles
         self._pool = pool
         self._agent = agent
         self._reporter = reporter
@@ -138,6 +141,12 @@ class Sessions:
         stub = dispatcher_pb2_grpc.DispatcherStub(self._pool.channel())
         await stub.Leave(pb.LeaveRequest(session_id=self._session_id, for_good=for_good), timeout=RPC_SECONDS)
 
+    async def withdraw(self) -> None:
+        """Return once other nodes send this one's tasks no new connections. Raises SwarmError when managers cannot see
+        to that."""
+        stub = dispatcher_pb2_grpc.DispatcherStub(self._pool.channel())
+        await stub.Withdraw(pb.WithdrawRequest(session_id=self._session_id), timeout=RPC_SECONDS)
+
     async def announce_restart(self) -> None:
         """Tell the managers that this agent ends and comes back. Raises SwarmError when they cannot be told."""
         stub = dispatcher_pb2_grpc.DispatcherStub(self._pool.channel())
@@ -179,9 +188,10 @@ class Sessions:
             patience = LINE_SILENT_SECONDS
 
     async def _live(self, stream: SessionStream) -> None:
+        talk = NetworkTalk(stream, in_force=lambda: self._agent.networks_in_force(), troubles=self._troubles)
         async with asyncio.TaskGroup() as group:
             group.create_task(self._heartbeats(stream), name="heartbeats")
-            group.create_task(self._assignments(stream), name="assignments")
+            group.create_task(self._assignments(stream, talk, group), name="assignments")
             group.create_task(self._reports(stream), name="reports")
             group.create_task(self._news(stream), name="news")
             try:
@@ -226,7 +236,7 @@ class Sessions:
             self._unanswered = 0
         return answer.period_seconds
 
-    async def _assignments(self, stream: SessionStream) -> None:
+    async def _assignments(self, stream: SessionStream, talk: NetworkTalk, group: asyncio.TaskGroup) -> None:
         sequence = 0
         while True:
             message = await stream.assignments.get()
@@ -234,8 +244,11 @@ class Sessions:
             await self._agent.resumed()
             if message.type == pb.AssignmentsMessage.INCREMENTAL and message.applies_to != sequence:
                 raise SessionEnded(f"assignments have a gap: {message.applies_to} follows {sequence}")
-            self._agent.take(read_assignments(message))
+            told = read_assignments(message)
+            self._agent.take(told)
             sequence = message.results_in
+            receipt = sequence if message.wants_receipt else 0
+            talk.heard(group, has_place=told.networks.place is not None, receipt=receipt)
 
     async def _reports(self, stream: SessionStream) -> None:
         await self._agent.resumed()

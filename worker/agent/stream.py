@@ -14,8 +14,8 @@ from pyswarm.proto.v1 import dispatcher_pb2_grpc
 ASSIGNMENTS_WAITING_MAX = 100
 """Differences that may wait for the runtime to come up. After more of them the whole set is asked for anew."""
 
-SAID_MAX = 4
-"""What opens the session, a heartbeat, reports, and the end."""
+SAID_MAX = 6
+"""What opens the session, a heartbeat, reports, a receipt, troubles, and the end."""
 
 T = TypeVar("T")
 
@@ -27,7 +27,9 @@ class SessionEnded(Unavailable):
 class SessionStream:
     def __init__(self, stub: "dispatcher_pb2_grpc.DispatcherAsyncStub") -> None:
         self._said: asyncio.Queue[pb.SessionRequest | None] = asyncio.Queue(SAID_MAX)
-        self._call = stub.Session(_until_none(self._said))
+        self._mentioned: dict[str | None, pb.SessionRequest] = {}
+        """By their kind: those among them that are not answered."""
+        self._call = stub.Session(self._requests())
         self._responses = aiter(self._call)
         self.told_at = asyncio.get_running_loop().time()
         """When anything last came from the managers, on the loop's clock."""
@@ -40,6 +42,14 @@ class SessionStream:
     def say(self, request: pb.SessionRequest) -> None:
         """Send a request: a further heartbeat, or further reports, only once the last were answered."""
         self._said.put_nowait(request)
+
+    def mention(self, request: pb.SessionRequest) -> None:
+        """Send what is not answered. It takes the place of one of its kind that still waits."""
+        waiting = self._mentioned.setdefault(request.WhichOneof("what"), request)
+        if waiting is request:
+            self._said.put_nowait(request)
+        else:
+            waiting.CopyFrom(request)
 
     async def opening(self) -> pb.SessionMessage:
         """Return the next message of a session that is not open yet. Raises SessionEnded."""
@@ -74,13 +84,13 @@ class SessionStream:
         self._call.cancel()
         self._said.put_nowait(None)
 
+    async def _requests(self) -> AsyncIterator[pb.SessionRequest]:
+        while (request := await self._said.get()) is not None:
+            self._mentioned.pop(request.WhichOneof("what"), None)
+            yield request
+
 
 def _keep(queue: asyncio.Queue[T], message: T) -> None:
     if queue.full():
         raise SessionEnded("the managers say more than this node can take: the next session begins anew")
     queue.put_nowait(message)
-
-
-async def _until_none(said: asyncio.Queue[pb.SessionRequest | None]) -> AsyncIterator[pb.SessionRequest]:
-    while (request := await said.get()) is not None:
-        yield request

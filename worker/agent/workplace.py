@@ -8,7 +8,7 @@ from pyswarm.proto.clock import Clock
 from pyswarm.proto.model.objects import NodeDescription, TaskStatus
 from pyswarm.worker.agent.images import Images
 from pyswarm.worker.agent.journal import Journal
-from pyswarm.worker.network.node_network import NodeNetwork
+from pyswarm.worker.network.networks import Networks
 from pyswarm.worker.runtime.port import RuntimePort
 from pyswarm.worker.secrets.files import SecretFiles
 
@@ -16,7 +16,7 @@ from pyswarm.worker.secrets.files import SecretFiles
 class Workplace(Struct, frozen=True):
     runtime: RuntimePort
     images: Images
-    network: NodeNetwork
+    network: Networks
     secrets: SecretFiles
     journal: Journal
     report: Callable[[str, TaskStatus], None]

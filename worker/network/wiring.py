@@ -29,6 +29,7 @@ class Wish(Struct, frozen=True):
     built_in: str = ""
     publishes: bool = False
     dns_servers: tuple[str, ...] = ()
+    dns_search: tuple[str, ...] = ()
 
 
 def link_name(number: int) -> str:

@@ -279,7 +279,7 @@ async def test_what_cannot_be_removed_is_tried_again_at_intervals(driven: Driven
         attempts += 1
         raise OSError("the device is busy")
 
-    monkeypatch.setattr(driven.network, "detach", refuse)
+    monkeypatch.setattr(driven.network, "leave", refuse)
     driven.start()
     await driven.until(TaskState.RUNNING)
     driven.runtime.change("t1", pb.STOPPED)

@@ -9,6 +9,7 @@ from pyswarm.proto.model.resources import GenericResource
 from pyswarm.worker.agent.container_config import container_config
 from pyswarm.worker.agent.describe import declared_in, describe_node
 from pyswarm.worker.agent.journal import Accepted
+from pyswarm.worker.network.networks import Joined
 
 
 def test_a_node_tells_the_labels_and_resources_of_its_configuration():
@@ -28,7 +29,7 @@ def test_the_node_itself_may_be_an_extra_host():
     hosts = ("host.docker.internal:host-gateway", "db:fd00::1")
     spec = replace(web.spec.task_template.container_spec, extra_hosts=hosts)
     accepted = Accepted(a_task("t", service=web), replace(web.spec.task_template, container_spec=spec), "web")
-    config = container_config(accepted, node_id="n1", node=NodeDescription(), namespace="", gateway="172.30.0.1")
+    config = container_config(accepted, node_id="n1", node=NodeDescription(), joined=Joined("", gateway="172.30.0.1"))
     assert list(config.extra_hosts) == ["host.docker.internal:172.30.0.1", "db:fd00::1"]
 
 
@@ -36,7 +37,7 @@ def test_a_container_has_the_labels_by_which_docker_finds_those_of_a_service():
     web = a_service("web")
     task = a_task("t", service=web, node="n1", slot=2)
     accepted = Accepted(task, web.spec.task_template, service_name="web")
-    config = container_config(accepted, node_id="n1", node=NodeDescription(), namespace="", gateway="172.30.0.1")
+    config = container_config(accepted, node_id="n1", node=NodeDescription(), joined=Joined("", gateway="172.30.0.1"))
     found = {name: value for name, value in config.labels.items() if name.startswith("com.docker.swarm.")}
     assert found == {
         "com.docker.swarm.node.id": "n1",
@@ -53,5 +54,5 @@ def test_a_container_is_told_which_pieces_its_task_got():
     pieces = (GenericResource("gpu", name="g1"), GenericResource("gpu", name="g4"), GenericResource("licence", 1))
     task = replace(a_task("t", service=train), assigned_generic=pieces)
     accepted = Accepted(task, train.spec.task_template, service_name="train")
-    config = container_config(accepted, node_id="n1", node=NodeDescription(), namespace="", gateway="172.30.0.1")
+    config = container_config(accepted, node_id="n1", node=NodeDescription(), joined=Joined("", gateway="172.30.0.1"))
     assert list(config.env) == ["DOCKER_RESOURCE_GPU=g1,g4", "DOCKER_RESOURCE_LICENCE=1"]

@@ -1,6 +1,7 @@
 """Probes against real sockets, and against a runtime that answers as it is told."""
 
 import asyncio
+import socket
 from collections.abc import AsyncIterator
 
 import pytest
@@ -13,9 +14,10 @@ from pyswarm.worker.runtime.port import Executed
 
 
 async def probe(*test: str, runtime: FakeRuntime | None = None, timeout: float = 5.0) -> ProbeResult | None:
-    return await probe_container(
-        runtime or FakeRuntime(), "c1", HealthConfig(test=test, timeout_seconds=timeout), "127.0.0.1"
-    )
+    async def way() -> tuple[str, socket.socket]:
+        return "127.0.0.1", socket.socket()
+
+    return await probe_container(runtime or FakeRuntime(), "c1", HealthConfig(test=test, timeout_seconds=timeout), way)
 
 
 class Server:

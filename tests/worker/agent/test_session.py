@@ -12,18 +12,19 @@ import pytest
 from lib.builders import FakeClock, a_service, a_task
 from lib.fake_runtime import FakeNetwork, FakeRuntime
 from lib.merged import merged
-from lib.patience import PATIENCE_SECONDS
+from lib.patience import PATIENCE_SECONDS, eventually
 
 from pyswarm.proto.backoff import Backoff
 from pyswarm.proto.codec.messages import to_message
 from pyswarm.proto.entropy import SYSTEM_ENTROPY
+from pyswarm.proto.model.networks import NetworkTrouble
 from pyswarm.proto.model.objects import NodeDescription
 from pyswarm.proto.model.states import TaskState
 from pyswarm.proto.rpc.client import ManagerPool
 from pyswarm.proto.v1 import dispatcher_pb2 as pb
-from pyswarm.proto.v1 import dispatcher_pb2_grpc, runtime_pb2, types_pb2
+from pyswarm.proto.v1 import dispatcher_pb2_grpc, networks_pb2, runtime_pb2, types_pb2
+from pyswarm.worker.agent import network_talk, stream
 from pyswarm.worker.agent import session as module
-from pyswarm.worker.agent import stream
 from pyswarm.worker.agent.agent import Agent
 from pyswarm.worker.agent.contact import Contact
 from pyswarm.worker.agent.journal import Accepted, Journal
@@ -51,13 +52,14 @@ class Dispatcher(dispatcher_pb2_grpc.DispatcherServicer):
         self.beats = 0
         self.say: defaultdict[int, Script] = defaultdict(asyncio.Queue)
         self.reports: list[dict[str, int]] = []
+        self.mentioned: list[pb.SessionRequest] = []
         self._changed = asyncio.Condition()
 
     async def Session(
         self, request_iterator: AsyncIterator[pb.SessionRequest], context: Any
     ) -> AsyncIterator[pb.SessionResponse]:
         requests = aiter(request_iterator)
-        assert (await anext(requests)).open.kinds == ["task", "payload", "volume"]
+        assert (await anext(requests)).open.kinds == ["task", "payload", "volume", "place", "network", "mesh"]
         self.sessions += 1
         script = self.say[self.sessions]
         await self._notify()
@@ -81,6 +83,8 @@ class Dispatcher(dispatcher_pb2_grpc.DispatcherServicer):
             if request.HasField("reports"):
                 self.reports.append({report.task_id: report.status.state for report in request.reports.reports})
                 yield pb.SessionResponse(reports=pb.UpdateTaskStatusResponse())
+            elif not request.HasField("heartbeat"):
+                self.mentioned.append(request)
             else:
                 self.beats += 1
                 yield pb.SessionResponse(heartbeat=pb.HeartbeatResponse())
@@ -163,9 +167,11 @@ class World:
         self.runtime = Runtime()
         self.reporter = reporter = Reporter()
         self.journal = Journal(directory / "tasks")
+        self.network = QuietNetwork()
+        self.troubles: tuple[NetworkTrouble, ...] = ()
         self.agent = TracedAgent(
             runtime=self.runtime,
-            network=QuietNetwork(),  # type: ignore[arg-type]
+            network=self.network,  # type: ignore[arg-type]
             secrets=Secrets(directory / "secrets", self.trace),
             volumes=KeptVolumes(directory / "volumes.json"),
             journal=self.journal,
@@ -186,6 +192,7 @@ class World:
             addr="10.0.0.1",
             on_message=self._heard,
             contact=Contact(),
+            troubles=lambda: self.troubles,
         )
 
     async def _heard(self, message: pb.SessionMessage) -> None:
@@ -431,3 +438,34 @@ async def test_a_node_that_stands_in_line_keeps_its_place(world: World):
     world.dispatcher.say[2].put_nowait(complete("t1"))
     await world.until_reported("t1", TaskState.RUNNING)
     assert world.dispatcher.sessions == 2
+
+
+async def test_a_receipt_is_given_once_news_are_in_force_and_no_task_waits_for_that(world: World):
+    world.dispatcher.is_older = True  # messages go as they are written here
+    world.network.is_in_force.clear()
+    news = incremental(1, assigned=[pb.Assignment(network=networks_pb2.NetworkNews(id="front"))], wants_receipt=True)
+    for message in (complete(), news, incremental(2, "t1")):
+        world.dispatcher.say[1].put_nowait(message)
+    await world.until_reported("t1", TaskState.RUNNING)
+    assert [told.id for each in world.network.news for told in each.networks] == ["front"]
+    assert world.dispatcher.mentioned == []
+    world.network.is_in_force.set()
+    await world.dispatcher.until(lambda: bool(world.dispatcher.mentioned))
+    assert world.dispatcher.mentioned == [pb.SessionRequest(receipt=pb.Receipt(sequence=2))]
+
+
+async def test_troubles_are_told_when_they_change_and_only_to_managers_that_know_networks(
+    world: World, monkeypatch: pytest.MonkeyPatch
+):
+    monkeypatch.setattr(network_talk, "LOOK_SECONDS", 0.001)
+    world.dispatcher.is_older = True
+    world.troubles = (NetworkTrouble("w1 does not hear m1"),)
+    world.dispatcher.say[1].put_nowait(complete("t1"))
+    await world.until_reported("t1", TaskState.RUNNING)
+    assert world.dispatcher.mentioned == []
+    world.dispatcher.say[1].put_nowait(incremental(1, assigned=[pb.Assignment(place=networks_pb2.OwnPlace(number=1))]))
+    await eventually(lambda: len(world.dispatcher.mentioned) == 1)
+    world.troubles = ()
+    await eventually(lambda: len(world.dispatcher.mentioned) == 2)
+    told = [[trouble.what for trouble in said.troubles.troubles] for said in world.dispatcher.mentioned]
+    assert told == [["w1 does not hear m1"], []]

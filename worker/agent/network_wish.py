@@ -1,0 +1,51 @@
+"""What a task asks of its node's network (pure)."""
+
+from collections.abc import Collection
+
+from pyswarm.proto.model.networks import BUILT_IN, HOST
+from pyswarm.proto.model.states import PublishMode
+from pyswarm.worker.agent.journal import Accepted
+from pyswarm.worker.network.wiring import Place, Wish
+
+
+def wish_of(accepted: Accepted) -> Wish:
+    stored = [network for network in accepted.spec.networks if network.network_id not in BUILT_IN]
+    # One that has ended may have given its addresses back.
+    places = zip(stored, accepted.task.addresses, strict=False)
+    return Wish(
+        accepted.task.id,
+        places=tuple(Place(network.network_id, network.network_name, address) for network, address in places),
+        built_in=_built_in(accepted),
+        publishes=bool(published_ports(accepted)),
+        dns_servers=accepted.spec.container_spec.dns_servers,
+        dns_search=accepted.spec.container_spec.dns_search,
+    )
+
+
+def published_ports(accepted: Accepted) -> list[tuple[str, int, int]]:
+    """Return (protocol, published, target) of each published port. On the machine's network they mean nothing."""
+    if _built_in(accepted) == HOST:
+        return []
+    return [(p.protocol, p.published_port, p.target_port) for p in accepted.ports if p.published_port]
+
+
+def is_dealt_to(accepted: Accepted) -> bool:
+    """Whether a task gets connections that could as well go to another one: by a virtual address, or the mesh."""
+    if _built_in(accepted) == HOST:
+        return False
+    return bool(accepted.task.addresses) or any(p.publish_mode is PublishMode.INGRESS for p in accepted.ports)
+
+
+def expected_ports(accepted: Accepted, exposed: Collection[int]) -> frozenset[int]:
+    """Return the TCP ports on one of which a task that is dealt connections is expected to listen.
+
+    Those that it publishes; else those that its image exposes, unless the service runs a command of its own in it.
+    """
+    if not is_dealt_to(accepted):
+        return frozenset()
+    published = frozenset(port.target_port for port in accepted.ports if port.protocol == "tcp")
+    return published or frozenset(() if accepted.spec.container_spec.command else exposed)
+
+
+def _built_in(accepted: Accepted) -> str:
+    return next((network.network_id for network in accepted.spec.networks if network.network_id in BUILT_IN), "")

@@ -1,0 +1,103 @@
+"""Links for containers of this node that were connected to a network by hand (`pyswarm network connect`).
+
+Managers tell of each as an endpoint without a service. It is plugged in while they do.
+"""
+
+import asyncio
+import socket
+from collections.abc import Iterable, Mapping
+from contextlib import suppress
+from pathlib import Path
+
+from pyswarm.proto.codec.name_servers import RESOLVER_FILES, name_servers
+from pyswarm.proto.model.network_views import Endpoint
+from pyswarm.worker.names.names import Names
+from pyswarm.worker.network import namespaces
+from pyswarm.worker.network.data_path import NAME_SERVER
+from pyswarm.worker.network.node_network import NodeNetwork
+from pyswarm.worker.network.overlay.overlay import Overlay
+from pyswarm.worker.network.views import Changes, Views
+from pyswarm.worker.network.wiring import Wish, free_link
+
+
+class Connected:
+    """A `Follower`, behind the parts that it calls. `wishes` are those of the node's containers as they come and go."""
+
+    def __init__(self, machine: NodeNetwork, overlay: Overlay, names: Names, wishes: Mapping[str, Wish]) -> None:
+        self._machine = machine
+        self._overlay = overlay
+        self._names = names
+        self._wishes = wishes
+        self._wanted: dict[str, dict[str, str]] = {}
+        """By container: its address on each network that it was connected to."""
+
+    async def converge(self, views: Views) -> None:
+        self._wanted = {}
+        for network_id, view in views.networks.items():
+            for endpoint in _by_hand(view.endpoints.values(), views):
+                self._wanted.setdefault(endpoint.container_id, {})[network_id] = endpoint.address
+        for id, plugged in sorted((await self._overlay.plugged()).items()):
+            own = self._wishes[id].places if id in self._wishes else ()
+            for network_id in {*plugged} - {place.network_id for place in own} - {*self._wanted.get(id, ())}:
+                await self._disconnect(id, network_id)
+        for id in sorted(self._wanted):
+            await self._connect(id)
+
+    async def follow(self, views: Views, changes: Changes) -> None:
+        for change in changes.networks:
+            for endpoint in _by_hand((turn.old for turn in change.endpoints), views):
+                await self._disconnect(endpoint.container_id, change.id)
+            for endpoint in _by_hand((turn.new for turn in change.endpoints), views):
+                self._wanted.setdefault(endpoint.container_id, {})[change.id] = endpoint.address
+                await self._connect(endpoint.container_id)
+
+    async def _connect(self, id: str) -> None:
+        """Give a container what it lacks of its wanted links, and names if it had no network of its own."""
+        wish, namespace = self._wishes.get(id), self._machine.namespace_of(id)
+        if wish is None or not namespaces.is_pinned(namespace):
+            return  # it has ended, and managers are about to hear of it
+        plugged = (await self._overlay.plugged()).get(id, ())
+        for network_id, address in self._wanted[id].items():
+            if network_id not in plugged:
+                links = await asyncio.to_thread(namespaces.within, namespace, socket.if_nameindex)
+                link = free_link([name for _, name in links])
+                await self._overlay.plug(id, namespace, network_id=network_id, address=address, link=link)
+        if not wish.places:
+            await self._names.admit(
+                id,
+                namespace,
+                address=await asyncio.to_thread(namespaces.within, namespace, _asking_address),
+                dns_servers=wish.dns_servers,
+                dns_search=wish.dns_search,
+                redirects=wish.dns_servers or (self._machine.gateway, *_machines_servers()),
+            )
+
+    async def _disconnect(self, id: str, network_id: str) -> None:
+        await self._overlay.unplug(id, network_id=network_id)
+        self._wanted.get(id, {}).pop(network_id, None)
+        if self._wanted.get(id):
+            await self._connect(id)  # its questions may leave by another link now
+            return
+        self._wanted.pop(id, None)
+        if id not in self._wishes or not self._wishes[id].places:
+            await self._names.dismiss(id)
+
+
+def _by_hand(endpoints: Iterable[Endpoint | None], views: Views) -> list[Endpoint]:
+    return [each for each in endpoints if each and each.node_number == views.place.number and not each.service_id]
+
+
+def _asking_address() -> str:
+    """Return the address that questions for names come from in the calling thread's namespace."""
+    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as asking:
+        asking.connect((NAME_SERVER, 53))  # chooses a route, and sends nothing
+        return str(asking.getsockname()[0])
+
+
+def _machines_servers() -> list[str]:
+    """Return the name servers that a container without a network may have been given."""
+    servers: list[str] = []
+    for file in RESOLVER_FILES:
+        with suppress(FileNotFoundError):
+            servers += name_servers(Path(file).read_text(errors="replace"))
+    return [server for server in servers if ":" not in server]

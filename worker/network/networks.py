@@ -1,0 +1,170 @@
+"""All of a node's network as the agent sees it: join a container to its networks, open its ports, take it out again.
+
+The parts do the work and know nothing of each other: the machine's side (`node_network.py`), the overlay namespace,
+names, and the way to other nodes. Here they are called in their order.
+"""
+
+import asyncio
+import socket
+from collections.abc import Mapping
+
+from msgspec import Struct
+
+from pyswarm.proto.codec.node_settings.record import NodeSettings
+from pyswarm.proto.errors import Unavailable
+from pyswarm.proto.model.network_views import NetworkSettings
+from pyswarm.proto.model.networks import HOST, DataPath, NetworkTrouble
+from pyswarm.proto.paths import NodePaths
+from pyswarm.worker.names.names import Names
+from pyswarm.worker.network import namespaces
+from pyswarm.worker.network.connected import Connected
+from pyswarm.worker.network.following import Following
+from pyswarm.worker.network.node_network import Joining, NodeNetwork, Ports
+from pyswarm.worker.network.overlay.overlay import Overlay
+from pyswarm.worker.network.path.guard import Guard
+from pyswarm.worker.network.path.lookout import Lookout
+from pyswarm.worker.network.view_file import ViewFile
+from pyswarm.worker.network.views import News, Views
+from pyswarm.worker.network.wiring import Place, Wish, gateway_link, is_shut_in, link_name
+
+LOOPBACK = "127.0.0.1"
+
+
+class Joined(Struct, frozen=True):
+    """A container's place in the network: the namespace it joins, its own address and the node's, as seen from there.
+
+    One that `has_names` asks the node's name server.
+    """
+
+    namespace: str
+    address: str = ""
+    gateway: str = ""
+    has_names: bool = False
+
+
+class Networks:
+    """Made, and used, by a thread in the machine's network namespace."""
+
+    def __init__(self, paths: NodePaths, settings: NodeSettings, data_path: DataPath) -> None:
+        self._machine = NodeNetwork.of_node(paths, settings, data_path)
+        self._overlay = Overlay(paths, data_path)
+        self._names = Names(paths)
+        self._guard = Guard(data_path)
+        self._lookout = Lookout(paths, data_path)
+        self._file = ViewFile(paths.network_views_file)
+        self._wishes: dict[str, Wish] = {}
+        self._connected = Connected(self._machine, self._overlay, self._names, self._wishes)
+        # Nobody is heard before the guard knows who may be, and no name leads where no packet gets yet.
+        followers = (self._guard, self._overlay, self._machine, self._names, self._connected, self._lookout)
+        self._following = Following(self._file, followers)
+
+    async def start(self, expected: Mapping[Wish, Ports]) -> None:
+        """Go on where the last worker stopped: keep only what `expected` containers have, with their open ports."""
+        self._wishes.update({wish.id: wish for wish in expected})
+        await self._machine.start({wish.id: ports for wish, ports in expected.items()})
+        await self._following.start()
+
+    async def keep(self) -> None:
+        """Follow what the managers tell, and repair what others break, until cancelled."""
+        async with asyncio.TaskGroup() as group:
+            group.create_task(self._following.run(), name="follow-views")
+            for part in (self._guard, self._overlay, self._machine, self._lookout):
+                group.create_task(part.keep(), name=f"keep-{type(part).__name__}")
+
+    # -- what managers tell, and are told
+
+    def take(self, news: News) -> None:
+        self._following.take(news)
+
+    async def in_force(self) -> None:
+        """Return once packets and names follow all news that were taken so far."""
+        await self._following.in_force()
+
+    def troubles(self) -> tuple[NetworkTrouble, ...]:
+        return (*self._following.troubles(), *self._machine.troubles(), *self._lookout.troubles())
+
+    # -- containers
+
+    async def join(self, wish: Wish) -> Joined:
+        """Give a container its namespace, links and names; the same when asked again.
+
+        Raises Unavailable while the node has not been told of one of its networks.
+        """
+        if wish.built_in == HOST:
+            return Joined(HOST, gateway=LOOPBACK)
+        self._wishes[wish.id] = wish
+        if wish.places:
+            await self._following.in_force()
+        networks = [self._settings_of(place) for place in wish.places]
+        joining = Joining(
+            link=gateway_link(wish, networks),
+            is_apart=bool(networks),
+            has_ipv6=any(network.subnet6 for network in networks),
+            may_call_out=not is_shut_in(networks),
+        )
+        attached = await self._machine.attach(wish.id, joining)
+        if not wish.places:
+            return Joined(str(attached.namespace), attached.address, attached.gateway)
+        for number, place in enumerate(wish.places):
+            await self._overlay.plug(
+                wish.id, attached.namespace, network_id=place.network_id, address=place.address, link=link_name(number)
+            )
+        first = wish.places[0].address
+        await self._names.admit(
+            wish.id, attached.namespace, address=first, dns_servers=wish.dns_servers, dns_search=wish.dns_search
+        )
+        return Joined(str(attached.namespace), first, attached.gateway, has_names=True)
+
+    async def leave(self, container_id: str) -> None:
+        """Take all of it away; does nothing for a container that has nothing."""
+        self._wishes.pop(container_id, None)
+        await self._names.dismiss(container_id)
+        await self._overlay.unplug(container_id)
+        await self._machine.detach(container_id)
+
+    async def check(self, ports: Ports) -> None:
+        """Raise what `publish` would because a process of the machine has one of the ports."""
+        await self._machine.check(ports)
+
+    async def publish(self, container_id: str, ports: Ports) -> None:
+        """Open a running container's ports. Raises AlreadyExists when another process of the machine uses one."""
+        await self._machine.publish(container_id, ports)
+
+    async def unpublish(self, container_id: str) -> None:
+        await self._machine.unpublish(container_id)
+
+    async def way_to(self, wish: Wish) -> tuple[str, socket.socket]:
+        """Return the address at which a container's program is asked how it is, and a TCP socket that reaches it.
+
+        That is its address on its first network, where programs that listen on their own name alone are found, too.
+        """
+        if wish.built_in == HOST:
+            return LOOPBACK, socket.socket()
+        if not wish.places and gateway_link(wish, ()):
+            return self._machine.address_of(wish.id), socket.socket()
+        made = await asyncio.to_thread(namespaces.within, self._machine.namespace_of(wish.id), socket.socket)
+        return wish.places[0].address if wish.places else LOOPBACK, made
+
+    # -- the end
+
+    async def remove_everything(self) -> None:
+        """Leave the node's network as it was before: for a node that leaves its cluster. `keep` must not run."""
+        for part in (self._lookout, self._names, self._overlay):
+            await part.remove_everything()
+        # The mesh's tunnel goes before its guard does.
+        await self._machine.converge(Views())
+        await self._guard.remove_everything()
+        self._file.remove()
+        # The last: its file tells pyswarmd whether anything is left.
+        await self._machine.remove_everything()
+
+    async def close(self) -> None:
+        """Let go of the kernel's doors; what was set up stays."""
+        for part in (self._lookout, self._names, self._overlay, self._guard, self._machine):
+            await part.close()
+
+    def _settings_of(self, place: Place) -> NetworkSettings:
+        view = self._following.views.networks.get(place.network_id)
+        if view is None:
+            raise Unavailable(f"the managers have not told this node of network {place.network_name} yet")
+        return view.settings
