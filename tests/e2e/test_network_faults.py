@@ -1,0 +1,149 @@
+"""Networks on a bad day: blocked ports, a narrow uplink, nodes that are cut off, lost, moved, or leave."""
+
+import socket
+import subprocess
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+import pytest
+from lib import talker
+from lib.cluster import Cluster, daemon_pid
+from lib.talking import PORT, Talking
+
+from pyswarm.deploy.lab.lab import running_lab
+from pyswarm.deploy.lab.machine import LabHost
+from pyswarm.deploy.lab.switch import BRIDGE
+from pyswarm.deploy.lab.topology import GATEWAY
+from pyswarm.worker.network import namespaces
+
+pytestmark = pytest.mark.long
+
+APP = f"""
+services:
+  web:
+    image: {talker.IMAGE}
+    hostname: web
+    ports: ["{PORT}:80", "{PORT}:53/udp"]
+    deploy: {{placement: {{constraints: [node.hostname == w1]}}}}
+  db:
+    image: {talker.IMAGE}
+    hostname: db
+    deploy: {{placement: {{constraints: [node.hostname == w2]}}}}
+networks:
+  default: {{enable_ipv6: true}}
+"""
+
+
+@pytest.fixture
+def app(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Talking]:
+    """A lab of its own: `web` on w1 is published, `db` is on w2, and the manager runs nothing."""
+    with running_lab("faults", managers=1, workers=2, labs=tmp_path_factory.mktemp("labs")) as lab:
+        made = Talking(Cluster(lab))
+        talker.push(lab)
+        lab.host("m1").run("pyswarm", "stack", "deploy", "-d", "-c", "-", "app", input=APP)
+        for service in ("app_web", "app_db"):
+            made.until_running(service, 1)
+        yield made
+
+
+@contextmanager
+def dropping(host: LabHost, what: str) -> Iterator[None]:
+    """Have a firewall of the host drop some of what comes in."""
+    chain = f"chain input {{ type filter hook input priority 0; {what} drop; }}"
+    host.run("nft", "-f", "-", input=f"table inet theirs {{\n{chain}\n}}\n")
+    yield
+    host.run("nft", "delete", "table", "inet", "theirs")
+
+
+def restart_worker(app: Talking, host: LabHost) -> None:
+    pid = daemon_pid(host, "pyswarm-worker")
+    host.run("kill", "-KILL", str(pid))
+    app.cluster.until(lambda: daemon_pid(host, "pyswarm-worker") != pid, "another worker")
+
+
+def test_a_blocked_data_path_port_is_named_where_people_look_until_it_is_open(app: Talking):
+    def warnings() -> str:
+        return app.lab.host("m1").run("pyswarm", "node", "ls").stderr
+
+    assert warnings() == ""
+    with dropping(app.lab.host("w2"), "udp dport 4789"):
+        app.cluster.until(lambda: "udp 4789" in warnings(), "`node ls` to name the port", timeout_seconds=90)
+        assert "udp 4789" in app.cluster.pyswarm("why", "app_db.1")
+    app.cluster.until(lambda: not warnings(), "the warning to go", timeout_seconds=90)
+
+
+def test_nodes_that_are_cut_off_from_the_managers_serve_on_also_with_a_new_worker(app: Talking):
+    web = app.one_of("app_web")
+    with dropping(app.lab.host("m1"), "tcp dport 2377"):
+        app.lab.host("m1").run("kill", "-STOP", str(daemon_pid(app.lab.host("m1"), "pyswarm-manager")))
+        for name in ("w1", "w2"):
+            restart_worker(app, app.lab.host(name))
+        assert app.pages(web, *["db"] * 20) == ["db"] * 20
+        assert app.seen_as("tcp", "m1", "w1", "w2") == [GATEWAY] * 3
+
+
+def test_connections_to_a_node_that_is_lost_are_reset(app: Talking):
+    web, w1 = app.one_of("app_web"), app.lab.host("w1")
+    vip = app.execute(web, "nslookup -type=a db. | awk '/^Address: /{print $2}'").stdout.strip()
+    assert w1.init is not None
+    inside = w1.manager_socket.with_name("netns") / web.id
+    with namespaces.within(inside, socket.socket) as line:
+        line.settimeout(30)
+        line.connect((vip, 80))
+        app.lab.kill("w2")
+        line.send(b"GET / HTTP/1.1\r\n\r\n")
+        with pytest.raises(ConnectionResetError):
+            line.recv(100)
+
+
+def test_large_answers_pass_a_node_whose_uplink_is_narrower_and_which_has_another_address_by_now(app: Talking):
+    w2, node_file = app.lab.host("w2"), app.lab.host("w2").state / "var/lib/pyswarm/node.json"
+    app.lab.switch.ip("link", "set", "port-w2", "mtu", "1400")
+    w2.run("ip", "link", "set", "eth0", "mtu", "1400")
+    w2.run("ip", "address", "add", "10.77.3.3/16", "dev", "eth0")
+    node_file.write_text(node_file.read_text().replace('"data_path_addr": ""', '"data_path_addr": "10.77.3.3"'))
+    with dropping(w2, f"ip daddr {w2.address} udp dport 4789"):
+        restart_worker(app, w2)
+        web, db = app.one_of("app_web"), app.one_of("app_db")
+        app.cluster.until(lambda: app.pages(web, "db") == ["db"], "the tunnel to follow the node")
+        for one, other in ((web, db), (db, web)):
+            pouring = talker.inside(app.lab, one.host, one.id, "pour", app.addresses(other)[0], "0.3")
+            assert talker.said(pouring)["gbit_s"] > 0.05
+
+
+def test_a_port_of_a_service_on_a_network_with_ipv6_is_published_for_ipv6_on_every_node(app: Talking):
+    addresses = [f"fd77::{number}" for number in (2, 3, 4)]
+    app.lab.switch.ip("address", "add", "fd77::1/64", "dev", BRIDGE, "nodad")
+    for host, address in zip(app.lab.hosts.values(), addresses, strict=True):
+        host.run("ip", "address", "add", f"{address}/64", "dev", "eth0", "nodad")
+    for kind in ("tcp", "udp"):
+        assert app.seen_as(kind, *addresses) == ["fd77::1"] * 3
+    assert app.execute(app.one_of("app_web"), "ping -6 -c 1 db").returncode == 0
+
+
+def test_rules_that_somebody_flushes_come_back(app: Talking):
+    for host in app.lab.hosts.values():
+        host.run("nft", "flush", "ruleset")
+
+    def answers() -> bool:
+        try:
+            return app.seen_as("tcp", "m1", "w1", "w2") == [GATEWAY] * 3
+        except subprocess.CalledProcessError:
+            return False
+
+    app.cluster.until(answers, "every node to answer again")
+
+
+@pytest.mark.parametrize("worker_runs", [True, False], ids=["in order", "with a worker that stands still"])
+def test_a_node_that_leaves_has_nothing_of_networks_left(app: Talking, worker_runs: bool):
+    w1 = app.lab.host("w1")
+    if not worker_runs:
+        w1.run("kill", "-STOP", str(daemon_pid(w1, "pyswarm-worker")))
+    w1.run("pyswarm", "leave", timeout_seconds=120)
+    assert [line.split()[0].partition("@")[0] for line in w1.run("ip", "-br", "link").stdout.splitlines()] == [
+        "lo",
+        "eth0",
+    ]
+    for command in ("nft list tables", "ss -Hltun", "pgrep -f pyswarm.worker.names", "findmnt -n -t nsfs"):
+        assert w1.run(*command.split(), check=False).stdout == "", command
+    assert len(w1.run("ip", "rule").stdout.splitlines()) == 3

@@ -1,0 +1,170 @@
+"""Services find and reach each other: two stacks that share a network, as people write them, on five hosts."""
+
+import json
+from collections.abc import Iterator
+
+import pytest
+from lib import talker
+from lib.cluster import Cluster, daemon_pid
+from lib.talking import PORT, Talking
+
+from pyswarm.deploy.lab.topology import GATEWAY
+
+BLOG = f"""
+services:
+  wordpress:
+    image: {talker.IMAGE}
+    networks: [default, shared]
+    ports: ["{PORT}:80", "{PORT}:53/udp"]
+    deploy:
+      placement: {{constraints: [node.hostname != m1, node.hostname != m2]}}
+      update_config: {{order: start-first, parallelism: 2, monitor: 100ms}}
+  db:
+    image: {talker.IMAGE}
+    hostname: blog-db
+    networks:
+      default: {{aliases: [mysql]}}
+      shared:
+      vault:
+    deploy: {{placement: {{constraints: [node.hostname == m1]}}}}
+  backup:
+    image: {talker.IMAGE}
+    networks: [vault]
+    healthcheck: {{test: [HTTP, "80"], interval: 200ms}}
+    deploy: {{placement: {{constraints: [node.hostname == w1]}}}}
+networks:
+  shared: {{external: true}}
+  vault: {{internal: true}}
+"""
+
+SHOP = f"""
+services:
+  db:
+    image: {talker.IMAGE}
+    hostname: shop-db
+    networks: [shared]
+    deploy: {{placement: {{constraints: [node.hostname == w1]}}}}
+  cache:
+    image: {talker.IMAGE}
+    hostname: "cache-{{{{.Task.Slot}}}}"
+    networks: [default, shared]
+    deploy: {{endpoint_mode: dnsrr, replicas: 2}}
+networks:
+  shared: {{external: true}}
+"""
+
+REPLICAS = {"blog_wordpress": 1, "blog_db": 1, "blog_backup": 1, "shop_db": 1, "shop_cache": 2}
+
+
+@pytest.fixture(scope="module")
+def stacks(lab_cluster: Cluster) -> Iterator[Talking]:
+    cluster, made = lab_cluster, Talking(lab_cluster)
+    if not cluster.has_recovered:
+        cluster.recover()
+    cluster.remove_web()
+    talker.push(cluster.lab)
+    cluster.pyswarm("network", "create", "--driver", "overlay", "--attachable", "shared")
+    for name, file in (("blog", BLOG), ("shop", SHOP)):
+        cluster.lab.host("m1").run("pyswarm", "stack", "deploy", "-d", "-c", "-", name, input=file)
+    for service, replicas in REPLICAS.items():
+        made.until_running(service, replicas)
+    yield made
+    cluster.recover()
+    cluster.pyswarm("stack", "rm", "blog", "shop")
+    cluster.pyswarm("network", "rm", "shared")
+    cluster.until(lambda: not any(cluster.containers(h) for h in cluster.up()), "every container to be gone")
+
+
+def test_a_stack_finds_its_database_on_another_node_by_any_of_its_names(stacks: Talking):
+    names = ("db", "DB", "mysql", "blog_db", "tasks.db", "db.blog_default", "blog-db")
+    assert stacks.pages(stacks.one_of("blog_wordpress"), *names) == ["blog-db"] * len(names)
+
+
+def test_stacks_that_share_a_network_each_have_their_own_db_and_can_name_the_others(stacks: Talking):
+    assert stacks.pages(stacks.one_of("blog_wordpress"), *["db"] * 8, "shop_db") == ["blog-db"] * 8 + ["shop-db"]
+    assert stacks.pages(stacks.one_of("shop_cache"), *["db"] * 8, "blog_db") == ["shop-db"] * 8 + ["blog-db"]
+
+
+def test_the_name_of_a_service_without_a_virtual_address_means_all_its_tasks(stacks: Talking):
+    assert set(stacks.pages(stacks.one_of("shop_db"), *["cache"] * 30)) == {"cache-1", "cache-2"}
+
+
+def test_tasks_of_different_networks_do_not_meet_and_an_internal_one_leads_nowhere(stacks: Talking):
+    backup, shop = stacks.one_of("blog_backup"), stacks.one_of("shop_db")
+    assert backup.host == shop.host
+    (in_vault,) = stacks.addresses(backup)
+    assert stacks.pages(shop, in_vault, "blog_backup") == ["-", "-"]
+    assert stacks.pages(backup, "db", *stacks.addresses(shop), f"{GATEWAY}:5000") == ["blog-db", "-", "-", "-"]
+    assert stacks.pages(shop, f"{GATEWAY}:5000/v2") != ["-"], "others get out"
+
+
+@pytest.mark.parametrize("kind", ["tcp", "udp"])
+def test_every_node_answers_on_a_published_port_and_the_task_sees_the_client(stacks: Talking, kind: str):
+    assert stacks.seen_as(kind, *stacks.lab.hosts) == [GATEWAY] * 5
+    assert stacks.seen_as(kind, "m1", "m2", own_port=40_000) == [GATEWAY] * 2, "as load balancers use one port"
+
+
+def test_no_request_fails_while_a_service_is_scaled_updated_and_drained(stacks: Talking):
+    lab, change = stacks.lab, stacks.cluster.pyswarm
+    by_mesh = talker.outside(lab, "load", lab.host("m1").address, str(PORT), "200")
+    (vip, _) = json.loads(change("service", "inspect", "blog_wordpress"))[0]["Endpoint"]["VirtualIPs"]
+    by_vip = talker.inside(lab, "m1", stacks.one_of("blog_db").id, "load", vip["Addr"].partition("/")[0], "80", "200")
+    with talker.meanwhile(by_mesh) as through_mesh, talker.meanwhile(by_vip) as through_vip:
+        for replicas in (20, 1, 4):
+            change("service", "scale", "-d", f"blog_wordpress={replicas}")
+            stacks.until_running("blog_wordpress", replicas)
+        before = {replica.id for replica in stacks.cluster.running("blog_wordpress")}
+        change("service", "update", "--force", "--quiet", "blog_wordpress")
+        assert not before & {replica.id for replica in stacks.cluster.running("blog_wordpress")}
+        change("node", "update", "--availability", "drain", "--wait", "w2")
+        change("node", "update", "--availability", "active", "w2")
+        change("service", "scale", "-d", "blog_wordpress=1")
+        stacks.until_running("blog_wordpress", 1)
+    for report in (through_mesh, through_vip):
+        assert (report["failed"], report["first"]) == (0, "Success")
+        assert report["requests"] > 200
+
+
+def test_killing_the_daemons_loses_no_question_and_no_request(stacks: Talking):
+    lab, asker = stacks.lab, stacks.one_of("shop_db")
+    host = lab.host(asker.host)
+    questions = talker.inside(lab, asker.host, asker.id, "lookup", "blog_db", "0")
+    requests = talker.outside(lab, "load", host.address, str(PORT), "200")
+    with talker.meanwhile(questions) as asked, talker.meanwhile(requests) as loaded:
+        for daemon in ("pyswarm-names", "pyswarm-worker", "pyswarm-runtime"):
+            pid = daemon_pid(host, daemon)
+            host.run("kill", "-KILL", str(pid))
+            stacks.cluster.until(lambda d=daemon, p=pid: daemon_pid(host, d) != p, f"another {daemon}")
+        stacks.cluster.until(lambda: stacks.pages(asker, "blog_db") == ["blog-db"], "the runtime to answer")
+    assert (asked["lost"], loaded["failed"]) == (0, 0)
+    assert stacks.one_of("shop_db").id == asker.id
+
+
+def test_a_container_is_connected_to_an_attachable_network_and_disconnected_on_a_worker(stacks: Talking):
+    backup, ask = stacks.one_of("blog_backup"), stacks.cluster.pyswarm
+    assert "not manually attachable" in stacks.cluster.refused("network", "connect", "blog_default", backup.id, on="w1")
+    ask("network", "connect", "--alias", "guest", "shared", backup.id, on="w1")
+    stacks.cluster.until(lambda: stacks.pages(backup, "shop_db") == ["shop-db"], "the other stack to be reached")
+    stacks.cluster.until(lambda: stacks.pages(stacks.one_of("blog_db"), "guest") == [backup.id[:12]], "its alias")
+    ask("network", "disconnect", "shared", backup.id, on="w1")
+    stacks.cluster.until(lambda: len(stacks.addresses(backup)) == 1, "its link to go")
+
+
+def test_a_network_in_use_or_a_subnet_that_is_taken_is_refused_by_name(stacks: Talking):
+    assert "is in use by service" in stacks.cluster.refused("network", "rm", "shared", on="m2")
+    subnet = json.loads(stacks.cluster.pyswarm("network", "inspect", "shared"))[0]["IPAM"]["Config"][0]["Subnet"]
+    assert "shared" in stacks.cluster.refused("network", "create", "--subnet", subnet, "other", on="m2")
+
+
+def test_tasks_on_the_machines_network_and_on_none(stacks: Talking):
+    cluster = stacks.cluster
+    for network in ("host", "none"):
+        cluster.pyswarm("service", "create", "-d", "--name", network, "--network", network, talker.IMAGE)
+    try:
+        for network in ("host", "none"):
+            stacks.until_running(network, 1)
+        on_host = stacks.one_of("host")
+        assert stacks.pages(stacks.one_of("shop_db"), stacks.lab.host(on_host.host).address) == [on_host.host]
+        assert stacks.addresses(stacks.one_of("none")) == []
+    finally:
+        cluster.pyswarm("service", "rm", "host", "none")
