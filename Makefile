@@ -48,9 +48,13 @@ SIDE_BY_SIDE = -n 2 --dist loadgroup
 test-prerequisites: build
 	@deploy/install-prerequisites.sh --lab --tests
 
-.PHONY: test test-quick test-e2e lint
+.PHONY: test test-long test-quick test-e2e lint
 test: test-prerequisites
-	@$(PY) -m pytest -q $(SIDE_BY_SIDE) tests
+	@$(PY) -m pytest -q $(SIDE_BY_SIDE) tests -m "not long"
+
+# Walks that need a lab of their own, or wait for real timeouts. CI runs them.
+test-long: test-prerequisites
+	@$(PY) -m pytest -q tests -m long
 
 test-quick: test-prerequisites
 	@$(PY) -m pytest -q $(SIDE_BY_SIDE) tests -m "not kernel and not e2e"
@@ -92,7 +96,7 @@ fuzz: test-prerequisites
 # A node in a virtual machine with Debian, systemd and cgroup v2 alone: docs/guides/virtual-machine.md. Not part of `make test`.
 .PHONY: vm-test
 vm-test: test-prerequisites
-	@deploy/install-prerequisites.sh mmdebstrap
+	@deploy/install-prerequisites.sh mmdebstrap qemu-system-x86
 	@$(PY) -m pytest -q tests/vm $(OPTIONS)
 
 # The tests that crun, runc and podman have for themselves, run on our runtime, and commands of Docker's beside runc.
@@ -151,6 +155,11 @@ bench-store: build
 .PHONY: bench-runtime
 bench-runtime: test-prerequisites
 	@$(PY) tests/bench/runtime.py $(OPTIONS)
+
+# Docker's overlay beside ours, two nodes of each: installs Debian's docker.io.
+.PHONY: bench-network
+bench-network: test-prerequisites
+	@$(PY) tests/bench/network.py $(OPTIONS)
 
 # A task's log from another node, in a lab of two hosts.
 .PHONY: bench-logs

@@ -157,9 +157,7 @@ async def measure(size: Size) -> dict[str, float]:
         more - less for more, less in zip(await allocated_mb(size, has_networks=True), without, strict=True)
     )
     told = await telling(size)
-    print(
-        f"N9: {size.endpoints:,} endpoints take {memory:.1f} MB, {peak:.1f} at the peak (aim for 100,000: {AIM_MB})"
-    )
+    print(f"N9: {size.endpoints:,} endpoints take {memory:.1f} MB, {peak:.1f} at the peak (aim for 100,000: {AIM_MB})")
     print(
         f"N10: {size.changes_per_second:g} changes a second among {size.agents:,} nodes are {told['messages_per_s']} "
         f"messages a second and {told['core']:.1%} of a core (aim: {AIM_CORE:.0%})"

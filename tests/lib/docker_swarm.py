@@ -1,4 +1,4 @@
-"""Docker Swarm as Debian ships it, a cluster of this one machine: the peer that our services are measured beside.
+"""Docker Swarm as Debian ships it, on this one machine: the peer that our services are measured beside.
 
 dockerd and all that it starts live in namespaces of their own (processes, network, mounts), which end with its first
 process. Without firewall rules, which spares it work.
@@ -19,28 +19,32 @@ from typing import Any
 
 from lib import oci_peers
 
-_ADDRESS = "10.99.0.1"
+from pyswarm.deploy.lab.process import only_child
+
+_ADDRESSES = ("10.99.0.1", "10.99.0.2")
 _READY_SECONDS = 60.0
 LOOK_SECONDS = 0.05
-_SETUP = f"""
+_SETUP = """
 ip link set lo up &&
 ip link add eth0 type bridge &&
-ip address add {_ADDRESS}/24 dev eth0 &&
+ip address add $0/24 dev eth0 &&
 ip link set eth0 up &&
 exec "$@"
 """
 
 
 class DockerSwarm:
-    def __init__(self, folder: Path, cgroup_parent: str) -> None:
+    def __init__(self, folder: Path, cgroup_parent: str, *, joins: "DockerSwarm | None" = None) -> None:
+        """With `joins` it is a worker of that one's cluster, at the other end of a wire."""
+        own = _ADDRESSES[joins is not None]
         self._folder = folder
         self._parent = cgroup_parent
         address = f"unix://{folder}/docker.sock"
-        self._client = ["/usr/bin/docker", "--host", address]
+        self.client = ["/usr/bin/docker", "--host", address]
         command = [
-            "unshare", "--pid", "--fork", "--kill-child", "--mount-proc", "--net",
+            "unshare", "--pid", "--fork", "--kill-child", "--mount-proc", "--net", "--uts",
             "--mount", "--propagation", "private",
-            "sh", "-c", _SETUP, "sh",
+            "sh", "-c", _SETUP, own,
             "/usr/sbin/dockerd", "--host", address, "--data-root", str(folder / "data"),
             "--exec-root", str(folder / "exec"), "--pidfile", str(folder / "dockerd.pid"),
             "--iptables=false", "--ip6tables=false", "--cgroup-parent", f"/{cgroup_parent}",
@@ -49,22 +53,35 @@ class DockerSwarm:
             self._daemon = subprocess.Popen(command, stdout=log, stderr=log, start_new_session=True)
         try:
             self._until(self._answers, "dockerd to answer", _READY_SECONDS)
-            self.docker("swarm", "init", "--advertise-addr", _ADDRESS)
+            if joins is None:
+                self.docker("swarm", "init", "--advertise-addr", own)
+            else:
+                self._wire_to(joins)
+                token = joins.docker("swarm", "join-token", "--quiet", "worker").strip()
+                self.docker("swarm", "join", "--token", token, "--advertise-addr", own, _ADDRESSES[0])
         except BaseException:
             self.close()
             raise
 
     def docker(self, *arguments: str) -> str:
         """Run `docker …` and return its output. Raises RuntimeError when it fails."""
-        done = subprocess.run([*self._client, *arguments], capture_output=True, text=True, check=False)
+        done = subprocess.run([*self.client, *arguments], capture_output=True, text=True, check=False)
         if done.returncode:
             raise RuntimeError(f"`docker {' '.join(arguments)}` exited with {done.returncode}: {done.stderr}")
         return done.stdout
 
+    def _wire_to(self, other: "DockerSwarm") -> None:
+        self._ip("link", "add", "wire", "type", "veth", "peer", "name", "wire", "netns", str(other._daemon.pid))
+        for end in (self, other):
+            end._ip("link", "set", "wire", "master", "eth0", "up")
+
+    def _ip(self, *arguments: str) -> None:
+        subprocess.run(["nsenter", "--target", str(self._daemon.pid), "--net", "ip", *arguments], check=True)
+
     def _answers(self) -> bool:
         if self._daemon.poll() is not None:
             raise RuntimeError(f"dockerd did not start:\n{(self._folder / 'dockerd.log').read_text()[-2000:]}")
-        return subprocess.run([*self._client, "version"], capture_output=True, check=False).returncode == 0
+        return subprocess.run([*self.client, "version"], capture_output=True, check=False).returncode == 0
 
     def import_image(self, layer: bytes, entrypoint: str, reference: str) -> None:
         archive = self._folder / "layer.tar.gz"
@@ -103,7 +120,8 @@ class DockerSwarm:
 
     def close(self) -> None:
         if self._daemon.poll() is None:
-            os.killpg(self._daemon.pid, signal.SIGKILL)
+            # `unshare` ends when its child has, and that one only with every process of its namespace.
+            os.kill(only_child(self._daemon.pid), signal.SIGKILL)
         self._daemon.wait()
         oci_peers.remove_cgroups(self._parent)
         shutil.rmtree(self._folder, ignore_errors=True)

@@ -1,0 +1,229 @@
+"""What networks cost, beside the overlay of Docker Swarm as Debian ships it: two nodes of each, on this machine.
+
+    python tests/bench/network.py [--rounds 5] [--only packets names …]
+
+Both run the same program (tests/lib/talker.c). A request's cost is processor time, the client's and the server's
+together: the kernel charges its work on a packet to the sender, and other load hardly disturbs that. Rounds alternate,
+and each figure is the best of its rounds. Prints a table, and as its last line one JSON object.
+"""
+
+import argparse
+import json
+import os
+import statistics
+import subprocess
+import sys
+import tempfile
+import time
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+
+sys.path.insert(0, str(Path(__file__).parents[1]))
+sys.path.insert(0, str(Path(__file__).parent))
+
+import network_rules
+from lib import oci_peers, talker
+from lib.cluster import Cluster, daemon_pid
+from lib.talking import PORT, Talking
+from network_peer import Peer
+
+from pyswarm.deploy.lab.lab import running_lab
+
+HOSTS = ("m1", "w1")
+REQUESTS = {"keep": 20_000, "new": 3_000}
+"""In a round: on one connection, and with a connection each."""
+
+NAME_ROUNDS = 20
+KILLS = 5
+"""Of each daemon: pyswarmd waits ever longer before it starts one that keeps ending."""
+
+Until = Callable[[int], float]
+"""Waits until a name has so many addresses, and returns since when (seconds since the epoch)."""
+
+
+class Ours:
+    """The same verbs as `Peer`."""
+
+    def __init__(self, stack: ExitStack, folder: Path) -> None:
+        self.lab = stack.enter_context(running_lab("network", managers=1, workers=1, labs=folder / "labs"))
+        self.tasks = Talking(Cluster(self.lab))
+        self.pyswarm = self.tasks.cluster.pyswarm
+        talker.push(self.lab)
+        self.pyswarm("network", "create", "bench")
+
+    def create(self, name: str, node: int, replicas: int = 1, *flags: str) -> None:
+        where = ("--constraint", f"node.hostname=={HOSTS[node]}", "--network", "bench")
+        self.pyswarm(
+            "service", "create", "-d", "--name", name, "--replicas", str(replicas), *where, *flags, talker.IMAGE
+        )
+        self.tasks.until_running(name, replicas)
+
+    def address(self, name: str, node: int) -> str:
+        return self.tasks.addresses(self.tasks.one_of(name))[0]
+
+    def virtual_address(self, name: str) -> str:
+        (found,) = json.loads(self.pyswarm("service", "inspect", name))[0]["Endpoint"]["VirtualIPs"]
+        return str(found["Addr"].partition("/")[0])
+
+    def inside(self, name: str, node: int, *words: str) -> list[str]:
+        return talker.inside(self.lab, HOSTS[node], self.tasks.one_of(name).id, *words)
+
+    def scale(self, name: str, replicas: int) -> None:
+        self.pyswarm("service", "scale", "-d", f"{name}={replicas}")
+
+
+class Bench:
+    """On both, `client` and `near` run on the first node, `far` on the second."""
+
+    def __init__(self, ours: Ours, peer: Peer, rounds: int) -> None:
+        self.ours, self.peer, self._rounds = ours, peer, rounds
+        self.figures: dict[str, float] = {}
+        for side in (ours, peer):
+            side.create("client", 0)
+            side.create("near", 0)
+        ours.create("far", 1, 1, "--publish", f"{PORT}:80")
+        peer.create("far", 1)
+
+    def _tell(self, key: str, value: float, aim: str, detail: str = "") -> None:
+        self.figures[key] = round(value, 3)
+        print(f"{key:32} {value:9.3f}  {aim:10} {detail}", flush=True)
+
+    def _ratio(self, key: str, one: Sequence[str], other: Sequence[str], aim: str) -> float:
+        """Run two clients in turn, and tell how the best figure of the first compares with that of the second."""
+        rounds = [[talker.said(command) for command in (one, other)] for _ in range(self._rounds)]
+        unit, best = next((u, b) for u, b in (("cpu_us", min), ("p50_us", min), ("gbit_s", max)) if u in rounds[0][0])
+        first, second = (best(said[unit] for said in side) for side in zip(*rounds, strict=True))
+        self._tell(key, first / second, aim, f"{first:.1f} and {second:.1f} {unit}")
+        return float(first / second)
+
+    def packets(self) -> None:
+        sides, cpu, throughput = (self.ours, self.peer), [], []
+        for node, server in enumerate(("near", "far")):
+            addresses = {side: side.address(server, node) for side in sides}
+            for how, count in REQUESTS.items():
+                asking = (side.inside("client", 0, "ask", addresses[side], "80", str(count), how) for side in sides)
+                cpu.append(self._ratio(f"n1_cpu_{server}_{how}", *asking, "<= 1.05"))
+            pouring = (side.inside("client", 0, "pour", addresses[side], "1") for side in sides)
+            throughput.append(self._ratio(f"n1_throughput_{server}", *pouring, ">= 0.9"))
+        self._tell("n1_cpu_vs_docker", max(cpu), "<= 1.05", "the worst of these")
+        self._tell("n1_throughput_vs_docker", min(throughput), ">= 0.9", "the worst of these")
+
+    def balancing(self) -> None:
+        ours, lab = self.ours, self.ours.lab
+        mesh = []
+        for how, key, aim in (("keep", "n2_vip_vs_direct", "<= 1.05"), ("new", "n2_vip_vs_direct_new", "<= 1.15")):
+            words = (str(REQUESTS[how]), how)
+            addresses = (ours.virtual_address("far"), ours.address("far", 1))
+            self._ratio(key, *(ours.inside("client", 0, "ask", to, "80", *words) for to in addresses), aim)
+            asking = (talker.outside(lab, "ask", lab.host(name).address, str(PORT), *words) for name in HOSTS)
+            mesh.append(self._ratio(f"n3_mesh_{how}", *asking, "<= 2"))
+        self._tell("n3_mesh_vs_local", max(mesh), "<= 2", "the worse of these")
+        self._tell("n4_change_ms", network_rules.change_ms(), "<= 2", "1,000 services of 10 backends")
+
+    def names(self) -> None:
+        sides = (self.ours, self.peer)
+        self._ratio("n7_lookup_vs_docker", *(s.inside("client", 0, "lookup", "far", "5000") for s in sides), "<= 1.5")
+        came, went = [], []
+        self.ours.create("comer", 1, 0)
+        with _watching(self.ours.inside("client", 0, "watch", "tasks.comer")) as until:
+            for _ in range(NAME_ROUNDS):
+                self.ours.scale("comer", 1)
+                known_at = until(1)
+                task = self.ours.tasks.one_of("comer")
+                came.append(known_at - float(self.ours.pyswarm("container", "logs", task.id, on=task.host)))
+                went.append(_seconds_until_gone(self.ours, until))
+        self._tell("n5_name_p99_s", max(came), "<= 0.5", f"the longest of {NAME_ROUNDS}, from the program's start")
+        theirs = []
+        self.peer.create("comer", 1, 0)
+        with _watching(self.peer.inside("client", 0, "watch", "tasks.comer")) as until:
+            for _ in range(self._rounds):
+                self.peer.scale("comer", 1)
+                until(1)
+                theirs.append(_seconds_until_gone(self.peer, until))
+        mine, other = statistics.median(went), statistics.median(theirs)
+        self._tell("n5_gone_vs_docker", mine / other, "<= 0.5", f"{mine:.2f} and {other:.2f} s from typing `scale`")
+
+    def updates(self) -> None:
+        ours, lab = self.ours, self.ours.lab
+        ours.create("rolling", 1, 4, "--publish", f"{PORT + 1}:80", "--update-monitor", "200ms")
+        with talker.meanwhile(talker.outside(lab, "load", lab.host("m1").address, str(PORT + 1), "1000")) as report:
+            for _ in range(self._rounds):
+                ours.pyswarm("service", "update", "--force", "--quiet", "rolling")
+        self._tell("n6_failed_requests", report["failed"], "0", f"of {report['requests']}; {report['first']}")
+        ours.pyswarm("service", "rm", "rolling")
+        ours.create("dealt", 1, 0)
+        ours.pyswarm("service", "create", "-d", "--name", "plain", "--replicas", "0", talker.IMAGE)
+        pairs = [[self._seconds_to_stop(name) for name in ("dealt", "plain")] for _ in range(2 * self._rounds)]
+        dealt, plain = map(statistics.median, zip(*pairs, strict=True))
+        self._tell("n6_extra_stop_p50_s", dealt - plain, "<= 0.3", f"{dealt:.2f} s, without a network {plain:.2f} s")
+
+    def _seconds_to_stop(self, service: str) -> float:
+        self.ours.scale(service, 1)
+        self.ours.tasks.until_running(service, 1)
+        task = self.ours.tasks.one_of(service)
+        with self.ours.lab.host(task.host).popen("pyswarm", "container", "logs", "--follow", task.id) as reader:
+            assert reader.stdout is not None
+            reader.stdout.readline()
+            began = time.monotonic()
+            self.ours.scale(service, 0)
+            reader.stdout.read()
+            return time.monotonic() - began
+
+    def daemons(self) -> None:
+        host, cluster = self.ours.lab.host("w1"), self.ours.tasks.cluster
+        sizes = {name: _pss_mib(cluster, "m1", name) for name in ("names", "runtime", "worker", "manager")}
+        self._tell("n9_names_mib", sizes["names"], "<= 12", ", ".join(f"{n} {mib:.0f}" for n, mib in sizes.items()))
+        with talker.meanwhile(self.ours.inside("far", 1, "lookup", "near", "0")) as report:
+            for _ in range(KILLS):
+                for name in ("pyswarm-names", "pyswarm-worker"):
+                    pid = daemon_pid(host, name)
+                    host.run("kill", "-KILL", str(pid))
+                    cluster.until(lambda name=name, pid=pid: daemon_pid(host, name) != pid, f"another {name}")
+        self._tell("n7_lost_lookups", report["lost"], "0", f"of {report['asked']}, in {2 * KILLS} kills")
+
+
+def _pss_mib(cluster: Cluster, name: str, daemon: str) -> float:
+    host = cluster.lab.host(name)
+    lines = host.run("cat", f"/proc/{daemon_pid(host, f'pyswarm-{daemon}')}/smaps_rollup").stdout.splitlines()
+    return next(int(line.split()[1]) for line in lines if line.startswith("Pss:")) / 1024
+
+
+@contextmanager
+def _watching(command: Sequence[str]) -> Iterator[Until]:
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as watcher:
+        assert watcher.stdout is not None
+        lines = map(json.loads, watcher.stdout)
+        next(lines)
+        yield lambda count: next(line["at"] for line in lines if line["addresses"] == count)
+
+
+def _seconds_until_gone(side: Ours | Peer, until: Until) -> float:
+    began = time.time()
+    side.scale("comer", 0)
+    return until(0) - began
+
+
+PARTS: Mapping[str, Callable[[Bench], None]] = {
+    part.__name__: part for part in (Bench.packets, Bench.balancing, Bench.names, Bench.updates, Bench.daemons)
+}
+
+
+def main() -> None:
+    options = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    options.add_argument("--rounds", type=int, default=5)
+    options.add_argument("--only", nargs="+", choices=list(PARTS), default=list(PARTS), help="the parts to run")
+    chosen = options.parse_args()
+    if os.geteuid() != 0:
+        raise SystemExit("network: needs root: the lab makes namespaces, mounts and cgroups")
+    oci_peers.install()
+    with ExitStack() as stack:
+        folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="nw-")))
+        bench = Bench(Ours(stack, folder), Peer(stack, folder), chosen.rounds)
+        for part in chosen.only:
+            PARTS[part](bench)
+    print(json.dumps(bench.figures))
+
+
+if __name__ == "__main__":
+    main()
