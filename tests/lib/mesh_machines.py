@@ -8,6 +8,7 @@ import socket
 import subprocess
 import threading
 from collections.abc import Coroutine, Iterable, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from pathlib import Path
 from typing import Any, TypeVar
@@ -214,8 +215,8 @@ class Machines:
             pair = f"mtu {node.peer.mtu} type veth peer name uplink mtu {node.peer.mtu} netns {node.path}"
             lines += [f"link add to{node.number} {pair}", f"link set to{node.number} master switch up"]
         ip_batch(self.client, *lines, "link set switch mtu 1499", "link set switch mtu 1500")
-        for node in self.nodes:
-            self._plug_in(node)
+        with ThreadPoolExecutor() as threads:
+            list(threads.map(self._plug_in, self.nodes))
 
     def tell(self, *shares: Share, peers: Iterable[Peer] = (), gone_peers: Iterable[int] = ()) -> None:
         """Tell all nodes what has changed of the mesh."""
@@ -229,8 +230,8 @@ class Machines:
             node.tell(News(place=OwnPlace(node.number, 4789, is_entry=True), mesh=(mesh,)))
 
     def end(self) -> None:
-        for node in self.nodes:
-            node.end()
+        with ThreadPoolExecutor() as threads:  # the kernel waits a while for each link that goes
+            list(threads.map(Node.end, self.nodes))
         namespaces.remove(self.client)
 
     def _plug_in(self, node: Node) -> None:

@@ -11,7 +11,7 @@ from pathlib import Path
 from pyswarm.proto.codec.name_servers import loopback_resolver
 from pyswarm.proto.errors import Internal
 from pyswarm.proto.log import get_logger
-from pyswarm.worker.network import fence, plan, ports, scripts
+from pyswarm.worker.network import dumps, fence, plan, ports, scripts
 from pyswarm.worker.network.fence import Fenced
 from pyswarm.worker.network.forwarding import OtherFirewalls
 from pyswarm.worker.network.nft import PacketFilter
@@ -72,7 +72,7 @@ class BridgeRules:
     def write_anew(self) -> None:
         """Replace all tables."""
         self._is_in_doubt, self._resolver = True, self._machines_resolver()
-        listed, wanted = self._filter.run("list tables"), self._wanted()
+        listed, wanted = dumps.tables(), self._wanted()
         steps = [step for table, whole in wanted.items() for step in scripts.replacement(table, whole, listed)]
         steps.append(scripts.removal_for_good([table for table in _ALL if table not in wanted], listed))
         for step in filter(None, steps):
@@ -83,8 +83,8 @@ class BridgeRules:
         """Restore what others have removed, and follow the machine to another resolver; return whether it did."""
         is_stale = self._is_in_doubt or self._machines_resolver() != self._resolver
         if have_rules_changed:
-            listed = self._filter.run("list tables")
-            if not all(scripts.is_among(table, listed) for table in self._wanted()):
+            listed = dumps.tables()
+            if not all(table in listed for table in self._wanted()):
                 log.warning("somebody has removed the node's rules: they are set up again")
                 is_stale = True
         if is_stale:
@@ -94,7 +94,7 @@ class BridgeRules:
         return is_stale
 
     def remove_everything(self) -> None:
-        if script := scripts.removal_for_good(_ALL, self._filter.run("list tables")):
+        if script := scripts.removal_for_good(_ALL, dumps.tables()):
             self._filter.run(script)
         self._others.let_through_no_more()
 

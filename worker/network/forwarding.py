@@ -17,8 +17,10 @@ import subprocess
 from collections.abc import Iterable, Sequence
 
 from pyswarm.proto.log import get_logger
+from pyswarm.worker.network import dumps
 from pyswarm.worker.network.nft import PacketFilter
 from pyswarm.worker.network.plan import BRIDGE, FAMILIES, IPV4, IPV6, MESH, Family
+from pyswarm.worker.network.scripts import Table
 
 log = get_logger(__name__)
 
@@ -40,7 +42,7 @@ _RULES = {
 _SECONDS_MAX = 10
 """How long to wait for another who changes the rules."""
 
-_FIREWALLD = "table inet firewalld"
+_FIREWALLD = Table("inet", "firewalld")
 _ZONE = "--zone=trusted"
 
 
@@ -75,8 +77,7 @@ class OtherFirewalls:
 
     def _rules_of_firewalld(self) -> str:
         """Return its rules, "" while it does not run."""
-        is_there = _FIREWALLD in self._filter.run("list tables").splitlines()
-        return self._filter.run(f"list {_FIREWALLD}") if is_there else ""
+        return self._filter.run(f"list table {_FIREWALLD}") if _FIREWALLD in dumps.tables() else ""
 
 
 def _iptables(family: Family, action: str, rule: Sequence[str], *, is_question: bool = False) -> bool:

@@ -7,6 +7,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from pyswarm.proto.errors import AlreadyExists
+from pyswarm.worker.network import dumps
 
 _TABLES = Path("/proc/thread-self/net")
 _WAITS = {"tcp": "0A", "udp": "07"}
@@ -15,18 +16,23 @@ _WAITS = {"tcp": "0A", "udp": "07"}
 
 def listened_on() -> frozenset[tuple[str, int]]:
     """Return (protocol, port) of all that listen, at any address. Unlike `probe` it takes no port for a moment."""
-    return frozenset((protocol, port) for protocol in _WAITS for six in ("", "6") for port in _ports(protocol, six))
+    try:
+        tcp = dumps.listening_tcp_ports()
+    except OSError:  # the kernel tells it only in the slower way
+        tcp = set(_ports("tcp"))
+    return frozenset([*(("tcp", port) for port in tcp), *(("udp", port) for port in _ports("udp"))])
 
 
-def _ports(protocol: str, six: str) -> Iterator[int]:
-    with suppress(FileNotFoundError), (_TABLES / f"{protocol}{six}").open() as table:  # a kernel without IPv6
-        table.readline()
-        for line in table:
-            _, local, _, state = line.split()[:4]
-            if state == _WAITS[protocol]:
-                yield int(local.rpartition(":")[2], 16)
-            elif protocol == "tcp":
-                return  # those that listen come first, and there may be a million others
+def _ports(protocol: str) -> Iterator[int]:
+    for name in (protocol, f"{protocol}6"):
+        with suppress(FileNotFoundError), (_TABLES / name).open() as table:  # a kernel without IPv6
+            table.readline()
+            for line in table:
+                _, local, _, state = line.split()[:4]
+                if state == _WAITS[protocol]:
+                    yield int(local.rpartition(":")[2], 16)
+                elif protocol == "tcp":
+                    break  # those that listen come first, and there may be a million others
 
 
 def probe(protocol: str, port: int) -> None:

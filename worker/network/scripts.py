@@ -1,6 +1,6 @@
 """Pieces of nft scripts that the tables on the machine's side share (pure). What the tables say is elsewhere."""
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Container, Iterable
 from typing import NamedTuple
 
 
@@ -28,25 +28,20 @@ def removal(*tables: Table) -> str:
     return "".join(f"add table {table}\ndelete table {table}\n" for table in tables)
 
 
-def removal_for_good(tables: Iterable[Table], listed: str) -> str:
+def removal_for_good(tables: Iterable[Table], listed: Container[Table]) -> str:
     """Return a script that removes tables, and what a replacement that was cut off has left of them.
 
     It names only those that are `listed`, and may be "": a kernel may lack a family that this node had no use for.
     """
-    return removal(*(each for table in tables for each in (table, table.double) if is_among(each, listed)))
+    return removal(*(each for table in tables for each in (table, table.double) if each in listed))
 
 
-def replacement(table: Table, whole: Callable[[Table], str], listed: str) -> list[str]:
+def replacement(table: Table, whole: Callable[[Table], str], listed: Container[Table]) -> list[str]:
     """Return scripts, to be run one after the other, that put `whole(table)` in the place of what is there.
 
-    `listed` is the answer to `list tables`. One transaction would not do: a packet may pass the new chain before that
+    `listed` are the tables that there are. One transaction would not do: a packet may pass the new chain before that
     comes into force and the old one after that has been emptied, and a connection would be refused.
     """
-    if not is_among(table, listed):
+    if table not in listed:
         return [removal(table.double) + whole(table)]
     return [removal(table.double) + whole(table.double), removal(table) + whole(table), removal(table.double)]
-
-
-def is_among(table: Table, listed: str) -> bool:
-    """Whether the answer to `list tables` names a table."""
-    return f"table {table}" in listed.splitlines()

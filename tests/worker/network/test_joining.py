@@ -25,6 +25,7 @@ TASKS = {
     "internal": Joining(link="eth1", is_apart=True, has_ipv6=True, may_call_out=False),
 }
 PORTS = {name: port for port, name in enumerate(TASKS, start=8000)}
+NEIGHBOURS = {("plain", "six", 4), ("six", "plain", 4)}
 
 
 @pytest.fixture(scope="module")
@@ -58,23 +59,24 @@ def _met(node: Node, names: list[str]) -> set[tuple[str, str, int]]:
                 with socket_in(node.programs[one].namespace, to, socket.SOCK_DGRAM) as mouth:
                     mouth.sendto(f"{one} {version}".encode(), (to, 81))
     for name, ear in ears.items():
+        due = {met for met in NEIGHBOURS if met[0] in names and met[1] == name}
         with ear, socket_in(node.path, "", socket.SOCK_DGRAM) as machine:
             machine.sendto(b"over 4", (node.network.address_of(name), 81))
-            while (said := ear.recv(100).decode().split())[0] != "over":
-                found.add((said[0], name, int(said[1])))
-    return found
+            while not found >= {*due, ("over", name, 4)}:
+                sender, version = ear.recv(100).decode().split()
+                found.add((sender, name, int(version)))
+    return {met for met in found if met[0] != "over"}
 
 
 def test_containers_that_are_apart_meet_no_other_on_the_bridge_nor_by_way_of_the_gateway(node: Node):
-    neighbours = {("plain", "six", 4), ("six", "plain", 4)}
-    assert _met(node, list(TASKS)) == neighbours
+    assert _met(node, list(TASKS)) == NEIGHBOURS
     for verb in ("add", "del"):
         for name, joining in TASKS.items():
             routes = ["172.30.0.0/24 via 172.30.0.1"]
             routes += [f"{address6_of('172.30.0.0')}/120 via fe80::1 dev {joining.link}"] * joining.has_ipv6
             ip_batch(node.programs[name].namespace, *(f"route {verb} {route}" for route in routes))
         if verb == "add":
-            assert _met(node, list(TASKS)) == neighbours
+            assert _met(node, list(TASKS)) == NEIGHBOURS
 
 
 def test_a_container_that_knows_the_hardware_address_of_one_that_is_apart_does_not_reach_it(node: Node):

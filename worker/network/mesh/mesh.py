@@ -11,7 +11,7 @@ from ipaddress import IPv4Network
 from pyswarm.proto.errors import SwarmError
 from pyswarm.proto.log import get_logger
 from pyswarm.proto.model.networks import DataPath, NetworkTrouble
-from pyswarm.worker.network import listeners, routing_switches, scripts
+from pyswarm.worker.network import dumps, listeners, routing_switches, scripts
 from pyswarm.worker.network.forwarding import OtherFirewalls
 from pyswarm.worker.network.mesh import rules
 from pyswarm.worker.network.mesh.device import Device, Shape
@@ -63,8 +63,8 @@ class Mesh:
         self._views, self._in_force, self.troubles = views, None, ()
         with self._changing():
             picture = Picture(views.place, self._data_path, can_ipv6=routing_switches.has_ipv6())
-            listed = self._filter.run("list tables")
-            is_there = self._device.is_there() or any(scripts.is_among(table, listed) for table in rules.TABLES)
+            listed = dumps.tables()
+            is_there = self._device.is_there() or any(table in listed for table in rules.TABLES)
             if self._data_path.address and 0 < views.place.number <= NUMBER_MAX:
                 shares, peers = views.mesh.shares.values(), views.mesh.peers.values()
                 picture.take([Turn(None, share) for share in shares], [Turn(None, peer) for peer in peers])
@@ -114,9 +114,9 @@ class Mesh:
     def close(self) -> None:
         self._device.close()
 
-    def _set_up(self, picture: Picture, listed: str) -> None:
+    def _set_up(self, picture: Picture, listed: frozenset[scripts.Table]) -> None:
         # Connections over IPv6 may outlast the last share for it.
-        shape = self._shape(picture, had_ipv6=scripts.is_among(rules.table_of(IPV6), listed))
+        shape = self._shape(picture, had_ipv6=rules.table_of(IPV6) in listed)
         seat = self._seat(picture)
         for port, count in self._own.counts().items():
             picture.count_own(port, count)
@@ -140,7 +140,7 @@ class Mesh:
         found = picture.take(changes.shares, changes.mesh_peers)
         if not picture.peers or self._shape(picture, had_ipv6=shape.end.has_ipv6) != shape:
             return False
-        turned = picture.leave_out(listeners.listened_on()) if found.begun or found.given_up else set()
+        turned = picture.leave_out(listeners.listened_on()) if found.begun else set()
         lines = partial(rules.peer_lines, table=EGRESS, seat=self._seat(picture), families=shape.families)
         gone = lines("delete", peers=[old.number for old, new in found.peers if old and not new])
         come = lines("add", peers=[new.number for old, new in found.peers if new and not old])
@@ -183,14 +183,13 @@ class Mesh:
         self.converge(self._views)
 
     def _take_down(self) -> None:
-        self._run(scripts.removal_for_good(rules.TABLES, self._filter.run("list tables")))
+        self._run(scripts.removal_for_good(rules.TABLES, dumps.tables()))
         self._others.let_through_no_more()
         self._handed.forget_all()
         self._device.remove()
 
     def _has_tables(self, shape: Shape) -> bool:
-        listed = self._filter.run("list tables")
-        return all(scripts.is_among(table, listed) for table in (EGRESS, *map(rules.table_of, shape.families)))
+        return dumps.tables() >= {EGRESS, *map(rules.table_of, shape.families)}
 
     def _shape(self, picture: Picture, *, had_ipv6: bool) -> Shape:
         place = picture.place

@@ -1,0 +1,38 @@
+"""Which ports the processes of a machine have."""
+
+import errno
+import socket
+
+import pytest
+from lib.mesh_machines import socket_in
+from lib.network_machine import Machine
+
+from pyswarm.worker.network import dumps, listeners
+
+pytestmark = pytest.mark.kernel
+
+
+def _refuse() -> set[int]:
+    raise OSError(errno.ENOENT, "no tcp_diag")
+
+
+@pytest.mark.parametrize("has_tcp_diag", [True, False])
+def test_who_listens_is_seen_and_who_only_calls_is_not(
+    machine: Machine, monkeypatch: pytest.MonkeyPatch, has_tcp_diag: bool
+):
+    if not has_tcp_diag:
+        monkeypatch.setattr(dumps, "listening_tcp_ports", _refuse)
+    machine.ip("link", "set", "lo", "up")
+    with (
+        socket_in(machine.path, "", port=22) as old,
+        socket_in(machine.path, "::", port=443) as new,
+        socket_in(machine.path, "", socket.SOCK_DGRAM, port=53),
+        socket_in(machine.path, "") as caller,
+        socket_in(machine.path, "", socket.SOCK_DGRAM) as asker,
+    ):
+        old.listen()
+        new.listen()
+        caller.connect(("127.0.0.1", 22))
+        asker.connect(("127.0.0.1", 53))
+        assert machine.run(listeners.listened_on) == {("tcp", 22), ("tcp", 443), ("udp", 53)}
+        assert not has_tcp_diag or machine.run(dumps.listening_tcp_ports) == {22, 443}
