@@ -115,10 +115,13 @@ container.add_command(list_containers, "ps")
 @click.argument("names", metavar="CONTAINER...", nargs=-1, required=True)
 @pass_settings
 def inspect(settings: Settings, format_: str, names: Sequence[str]) -> None:
+    # Not at the top: it brings the managers' client, which `exec` and the others would wait for.
+    from pyswarm.cli.commands.network_inspect import with_its_networks
+
     found = []
 
     async def find(client: ContainersClient, name: str) -> None:
-        found.append(await client.inspect(name))
+        found.append(await with_its_networks(settings, await client.inspect(name)))
 
     failures = run(_each(settings, names, find))
     echo_objects(found, format_)
