@@ -6,6 +6,7 @@ so a daemon that was killed is replaced by one that knows the same.
 """
 
 import asyncio
+import os
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping
 from functools import partial
@@ -150,7 +151,8 @@ class MountedVolumes:
                     f"volume {name} is mounted with other options for {', '.join(others)}",
                     remedy="Stop those containers first, or give the volume another name.",
                 )
-            point.stat()  # a server that is gone by now keeps this thread waiting, and no other
+            # A server that is gone by now keeps this thread waiting, and no other. `stat` may be answered from a cache.
+            os.statvfs(point)
             return
         if point is not None:
             self._take_off(name, point)

@@ -68,7 +68,7 @@ async def test_the_first_container_has_it_mounted_and_the_last_unmounted(tmp_pat
     kernel = Kernel()
     async with daemon(tmp_path, kernel) as volumes:
         await asyncio.gather(*(volumes.hold(name, volume(NFS)) for name in "ab"))
-        assert [*kernel.mounts.values()] == [FileSystem("nfs", "nas:/data", ("addr=10.0.0.1",))]
+        assert [*kernel.mounts.values()] == [FileSystem("nfs", "nas:/data", ("vers=3", "addr=10.0.0.1"))]
         with pytest.raises(FailedPrecondition, match="with other options for a, b"):
             await volumes.hold("c", volume(OTHER))
         await volumes.let_go("a")

@@ -1,5 +1,6 @@
 """What holds of volumes on the servers of `serve.sh`. Runs on user-mode Linux, started by test_network_volumes.py."""
 
+import asyncio
 import os
 import subprocess
 from collections.abc import AsyncIterator
@@ -137,3 +138,30 @@ async def test_a_server_that_is_gone_holds_up_nobody_else(host: RuntimeHost) -> 
         await host.remove("user")
     finally:
         subprocess.run(["rpc.nfsd", "2"], check=True)
+
+
+async def test_containers_that_wait_for_such_a_server_keep_no_other_from_starting(host: RuntimeHost) -> None:
+    """The kernel answers `stat` from its cache for a while, as if the server were there."""
+    shared = volume("nfs4", "localhost:/open", "actimeo=600")
+    await host.start("user", "sh", "-c", "echo x > /data/x; stat /data; echo wrote; sleep 1000", mounts=shared)
+    await host.follow_until("user", "wrote")
+    subprocess.run(["rpc.nfsd", "0"], check=True)
+    async with asyncio.TaskGroup() as group:
+        try:
+            for number in range(8):
+                await host.create(f"late{number}", "true", mounts=shared)
+            starts = [group.create_task(refusal_of(host, f"late{number}")) for number in range(8)]
+            await asyncio.wait(starts, timeout=3)
+            async with asyncio.timeout(15):
+                assert await host.shell("echo free") == (0, ["free"])
+            assert all("was not mounted within" in told for told in await asyncio.gather(*starts))
+        finally:
+            subprocess.run(["rpc.nfsd", "2"], check=True)
+
+
+async def refusal_of(host: RuntimeHost, name: str) -> str:
+    try:
+        await host.stub.StartContainer(pb.ContainerId(id=name), timeout=90)
+    except FailedPrecondition as error:
+        return error.message
+    return ""
