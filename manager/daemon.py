@@ -14,6 +14,7 @@ from cryptography import x509
 from pyswarm.manager.api.ca import BootstrapServicer, CAServicer, LocalCAServicer
 from pyswarm.manager.api.control import ControlServicer
 from pyswarm.manager.api.logs import LogBroker, LogBrokerServicer, LogsServicer
+from pyswarm.manager.api.needs import NeedsServicer
 from pyswarm.manager.api.networks import NetworksServicer
 from pyswarm.manager.api.raft import RaftMembershipServicer
 from pyswarm.manager.api.raft_status import CONFIRM_TIMEOUT_SECONDS, RaftOperationsServicer
@@ -66,6 +67,7 @@ from pyswarm.proto.v1 import (
     control_pb2_grpc,
     dispatcher_pb2_grpc,
     logs_pb2_grpc,
+    needs_pb2_grpc,
     networks_pb2_grpc,
     raft_pb2,
     raft_pb2_grpc,
@@ -265,6 +267,7 @@ class ManagerDaemon:
             # Nodes call it, too: each method says who may.
             lambda s: networks_pb2_grpc.add_NetworksServicer_to_server(networks, s),
             lambda s: logs_pb2_grpc.add_LogsServicer_to_server(LogsServicer(broker, engine), s),
+            lambda s: needs_pb2_grpc.add_NeedsServicer_to_server(NeedsServicer(store, broker.questions), s),
             lambda s: raft_pb2_grpc.add_RaftMembershipServicer_to_server(membership, s),
             lambda s: raft_pb2_grpc.add_RaftOperationsServicer_to_server(operations, s),
         ]

@@ -7,9 +7,10 @@ from typing import Any
 import click
 
 from pyswarm.cli.client.control import connect
+from pyswarm.cli.client.needs import unmet_needs
 from pyswarm.cli.commands.following import follow_unless, run_and_follow
 from pyswarm.cli.commands.pinning import ALWAYS, NEVER, pin_images
-from pyswarm.cli.commands.shared import text_of
+from pyswarm.cli.commands.shared import text_of, warn_of
 from pyswarm.cli.flags.service_options import create_options
 from pyswarm.cli.flags.service_spec import new_spec
 from pyswarm.cli.noun import Command
@@ -47,6 +48,7 @@ def create(settings: Settings, /, image: str, args: Sequence[str], detach: bool,
 async def _create(settings: Settings, spec: ServiceSpec, *, when: str, detach: bool, quiet: bool) -> None:
     async with connect(settings) as client:
         (spec,) = await pin_images(settings, [spec], when=when)
+        warn_of(await unmet_needs(client, [spec]))
         service = await client.create_service(spec)
         click.echo(service.id)
         await follow_unless(client, [Goal(service.id, spec.name)], detach=detach, quiet=quiet)

@@ -7,11 +7,12 @@ from typing import Any
 import click
 
 from pyswarm.cli.client.control import ControlClient, connect
+from pyswarm.cli.client.needs import unmet_needs
 from pyswarm.cli.client.run import run
 from pyswarm.cli.commands.following import follow_unless, run_and_follow
 from pyswarm.cli.commands.in_sequence import in_sequence
 from pyswarm.cli.commands.pinning import ALWAYS, NEVER, pin_images
-from pyswarm.cli.commands.shared import each_of, echo_each_failure
+from pyswarm.cli.commands.shared import each_of, echo_each_failure, warn_of
 from pyswarm.cli.flags.service_options import update_options
 from pyswarm.cli.flags.service_spec import changed_spec, scaled
 from pyswarm.cli.flags.values import parse_scale
@@ -128,6 +129,8 @@ async def _write(
     if when != NEVER:
         before = {service.spec.name: service.spec.task_template.container_spec.image}
         (spec,) = await pin_images(settings, [spec], before=before, when=when)
+    if spec.task_template != service.spec.task_template:
+        warn_of(await unmet_needs(client, [spec]))
     goal = await _goal(client, service, detach=detach)
     await client.update_service(service, spec)
     return goal

@@ -5,6 +5,7 @@ from collections.abc import Sequence
 import click
 
 from pyswarm.cli.client.control import ControlClient, connect
+from pyswarm.cli.client.needs import unmet_needs
 from pyswarm.cli.client.run import run
 from pyswarm.cli.commands.following import follow_unless, run_and_follow
 from pyswarm.cli.commands.moving import until_ended
@@ -193,6 +194,7 @@ async def _deploy(
         parsed = await fitted_to_cluster(client, parsed)
         rows = await client.services(stack=name)
         services = await pin_images(settings, parsed.services, before=images_of(rows), when=when)
+        warn_of(await unmet_needs(client, services))
         before = {row.service.spec.name: row.service.id for row in rows}
         known = {} if detach else {n: await goal_before(client, i, n) for n, i in before.items()}
         changes, warnings = await client.apply_stack(

@@ -7,6 +7,7 @@ import click
 from google.protobuf.json_format import MessageToDict
 
 from pyswarm.cli.client.control import connect
+from pyswarm.cli.client.needs import unmet_needs
 from pyswarm.cli.client.run import run
 from pyswarm.cli.commands.following import follow_unless, run_and_follow
 from pyswarm.cli.commands.pinning import images_of, pin_images, resolve_image_option
@@ -56,9 +57,11 @@ def plan(
             fitted = await fitted_to_cluster(client, parsed)
             before = images_of(await client.services(stack=name))
             services = await pin_images(settings, fitted.services, before=before, when=resolve_image)
-            return await client.plan_stack(
+            planned = await client.plan_stack(
                 name, services, secrets=secrets, configs=configs, networks=fitted.networks, prune=prune
             )
+            planned.warnings.extend(await unmet_needs(client, services))
+            return planned
 
     found = run(ask())
     warn_of(found.warnings)
