@@ -48,9 +48,12 @@ class Contact:
             if await self._is_made_within(LASTING_SECONDS):
                 self._failed.clear()
                 continue
+            told, again_at, now = "", 0.0, asyncio.get_running_loop().time
             while (trouble := self._trouble) is not None:
-                await tell(trouble)
-                if await self._is_made_within(AGAIN_SECONDS):
+                if trouble.message != told or now() >= again_at:
+                    told, again_at = trouble.message, now() + AGAIN_SECONDS
+                    await tell(trouble)
+                if await self._is_made_within(LASTING_SECONDS):
                     break
             self._failed.clear()
             await tell(None)

@@ -53,7 +53,7 @@ def test_what_lasts_is_told_until_it_is_over():
         contact.failed(GONE)
         await after(LASTING_SECONDS + 0.1)
         contact.failed(PermissionDenied("the node was removed"))
-        await after(AGAIN_SECONDS)
+        await after(LASTING_SECONDS)
         contact.made()
         await after(AGAIN_SECONDS)
 
