@@ -17,6 +17,7 @@ from pyswarm.cli.settings import Settings
 from pyswarm.proto.backup_facts import BackupFacts
 from pyswarm.proto.codec.messages import R, check_understood, from_message, to_message
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, Locked, NotAManager, NotFound, Unavailable
+from pyswarm.proto.full_disk import full_disk
 from pyswarm.proto.model.networks import NetworkSpec
 from pyswarm.proto.model.objects import Cluster, Config, JoinTokens, Node, Revision, Secret, Service, Task
 from pyswarm.proto.model.spec import ClusterSpec, ConfigSpec, NodeSpec, SecretSpec, ServiceSpec
@@ -330,6 +331,8 @@ async def _check_local_manager(settings: Settings) -> None:
     if role == "manager":
         if (await ask(settings, "status", timeout_seconds=STATUS_TIMEOUT_SECONDS)).get("locked"):
             raise Locked("this node's manager is locked: it needs to be unlocked before it can be used")
+        if (full := full_disk(settings.paths)) is not None:
+            raise Unavailable(f"this node's manager does not run: {full.message}", remedy=full.remedy)
         raise Unavailable(
             "this node's manager does not run",
             remedy=f"See `pyswarm info` and {settings.paths.logs / 'pyswarm-manager.log'}.",

@@ -14,6 +14,7 @@ from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.cli.view.info import info_text, manager_info, network_info, node_info, with_dockers_names
 from pyswarm.proto.codec.template import render, unescape
 from pyswarm.proto.errors import Locked, SwarmError, Unavailable
+from pyswarm.proto.full_disk import full_disk
 from pyswarm.proto.settings_file import settings_in_force
 
 if TYPE_CHECKING:
@@ -55,6 +56,9 @@ async def _info(settings: Settings) -> dict[str, Any]:
         # It is started again and again: what it says when it ends is the cause of all else.
         if said := daemon.get("says"):
             found["Error"] = said
+    if (full := full_disk(settings.paths)) is not None:
+        others = [line for line in found.get("Error", "").splitlines() if full.message not in line]
+        found["Error"] = "\n".join((str(full), *others))
     return found
 
 

@@ -15,7 +15,7 @@ from pyswarm.manager.sealing.keys import KeyFile
 from pyswarm.proto.clock import SYSTEM_CLOCK, Clock
 from pyswarm.proto.csr import check_issued, make_csr
 from pyswarm.proto.entropy import SYSTEM_ENTROPY, Entropy
-from pyswarm.proto.errors import MANAGER_ANEW, FailedPrecondition, ResourceExhausted
+from pyswarm.proto.errors import MAKE_ROOM, MANAGER_ANEW, FailedPrecondition, ResourceExhausted
 from pyswarm.proto.identity import identity_of
 from pyswarm.proto.log import get_logger
 from pyswarm.proto.model.states import Role
@@ -76,7 +76,7 @@ class ManagerCertificate:
         except OSError as error:
             raise ResourceExhausted(
                 f"this manager's new certificate cannot be written: {error}",
-                remedy="Look at the free space and the permissions of the state directory.",
+                remedy=MAKE_ROOM,
             ) from error
 
 

@@ -12,7 +12,7 @@ from pyswarm.proto.certificate_files import recover, replace_certificates, write
 from pyswarm.proto.clock import Clock
 from pyswarm.proto.csr import check_issued, make_csr
 from pyswarm.proto.entropy import Entropy
-from pyswarm.proto.errors import ResourceExhausted, SwarmError, Unavailable, Unreachable
+from pyswarm.proto.errors import MAKE_ROOM, ResourceExhausted, SwarmError, Unavailable, Unreachable
 from pyswarm.proto.identity import NodeIdentity, expiry_of, identity_of
 from pyswarm.proto.log import get_logger
 from pyswarm.proto.renewal import keep_renewed
@@ -105,7 +105,7 @@ class Credentials:
             recover(self._directory)
             raise ResourceExhausted(
                 f"the new certificate cannot be written: {error}",
-                remedy="Look at the free space and the permissions of the state directory.",
+                remedy=MAKE_ROOM,
             ) from error
 
 

@@ -6,6 +6,7 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 
 from pyswarm.proto.errors import FailedPrecondition, Locked, Unavailable
+from pyswarm.proto.full_disk import full_disk
 from pyswarm.proto.node_record import NodeRecord
 from pyswarm.proto.paths import NodePaths
 from pyswarm.proto.silence import FIRST_SESSION_SECONDS
@@ -59,12 +60,12 @@ class NodeDaemons:
         if record.is_manager:
             await self.until_member(say, remedy=remedy)
         await say("waiting for the agent's first session")
-        await _until_ready(self.worker, self.has_session, what="the agent's first session", remedy=remedy)
+        await self._until_up(self.worker, self.has_session, what="the agent's first session", remedy=remedy)
 
     async def until_member(self, say: Say, *, remedy: str = "") -> None:
         """Wait until the manager is a member. Raises Locked when it turns out to be locked."""
         await say("waiting for the manager")
-        await _until_ready(self.manager, self.has_joined, what="the manager", remedy=remedy)
+        await self._until_up(self.manager, self.has_joined, what="the manager", remedy=remedy)
 
     async def unlock(self, key: str, say: Say) -> None:
         """Start the locked manager with a key, which is kept for its next starts if it is the right one."""
@@ -97,12 +98,22 @@ class NodeDaemons:
     async def leave_cluster(self) -> None:
         """End the daemons that belong to a cluster. Images can be pulled and listed without one."""
         await asyncio.gather(self.worker.stop(), self.manager.stop())
+        self.trouble = ("", "")
 
     async def end_manager(self) -> None:
         """End this node's manager, if it runs one, and remove what it kept."""
         await self.manager.stop()
         self.manager.unlock_keys = ()
         shutil.rmtree(self._paths.manager, ignore_errors=True)
+
+    async def _until_up(self, daemon: Daemon, event: asyncio.Event, *, what: str, remedy: str) -> None:
+        """As `_until_ready`. A full disk is named instead of the daemon's log, which it has cut short."""
+        try:
+            await _until_ready(daemon, event, what=what, remedy=remedy)
+        except Unavailable as error:
+            if (full := full_disk(self._paths)) is None:
+                raise
+            raise Unavailable(f"{what} did not come up: {full.message}", remedy=full.remedy) from error
 
     async def _take_up_settings(self) -> None:
         """End the runtime if `config.toml` is newer than what it was started with. It is started with the rest."""
