@@ -1,0 +1,307 @@
+"""The procedures of docs/guides/operating-managers.md after 120 days without power, on reinstalled disks and full ones.
+
+Each walk has a lab of its own and takes a minute or two, so `make test` leaves them out: `pytest tests/e2e/walks.py`.
+"""
+
+import shutil
+import subprocess
+import sys
+import time
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+import pytest
+from lib.cluster import Cluster
+from lib.nemesis_host import FAKETIME_LIBRARY
+from lib.source import ROOT
+
+from pyswarm.deploy.lab.lab import API_PORT, Lab
+from pyswarm.deploy.lab.topology import PREFIX_LENGTH, REGISTRY
+
+pytestmark = [pytest.mark.skipif(not FAKETIME_LIBRARY.exists(), reason="needs libfaketime"), pytest.mark.timeout(900)]
+
+RELEASE = "7de8cba"
+
+
+class Site(Cluster):
+    """A lab to which things happen that take days, or a screwdriver."""
+
+    def type(self, host: str, *words: str, input: str | None = None) -> subprocess.CompletedProcess[str]:
+        """Run `pyswarm …` as a process of the host, with its clock."""
+        done = self.lab.host(host).run("env", "pyswarm", *words, check=False, timeout_seconds=200, input=input)
+        print(f"{host}$ pyswarm {' '.join(words)}\n{done.stdout}{done.stderr}[{done.returncode}]")
+        return done
+
+    def do(self, host: str, *words: str, input: str | None = None) -> str:
+        done = self.type(host, *words, input=input)
+        assert done.returncode == 0, done.stderr
+        return done.stdout
+
+    def switch_off(self) -> None:
+        for name in self.lab.hosts:
+            self.lab.kill(name)
+
+    def switch_on(self, *names: str, day: int) -> None:
+        for name in names:
+            self.lab.host(name).extra_environment |= {
+                "LD_PRELOAD": str(FAKETIME_LIBRARY),
+                "FAKETIME": f"+{day}d",
+                "FAKETIME_DONT_FAKE_MONOTONIC": "1",
+                "FAKETIME_DONT_RESET": "1",
+            }
+            self.lab.boot(name)
+        for name in names:
+            self._until_pyswarmd(name)
+
+    def switch_on_with_a_small_disk(self, name: str) -> None:
+        host = self.lab.boot(name)
+        self._until_pyswarmd(name)
+        var = host.state / "var"
+        host.run("mount", "-t", "tmpfs", "-o", "size=256m", "disk", str(var))
+        host.run("mkdir", "-p", str(var / "lib/pyswarm"), str(var / "log/pyswarm"))
+
+    @contextmanager
+    def full_disk(self, name: str) -> Iterator[None]:
+        """Have the small disk of a host be full, which `pyswarm info` must say there."""
+        host = self.lab.host(name)
+        host.run("dd", "if=/dev/zero", f"of={host.state}/var/ballast", "bs=4k", check=False)
+        yield
+        assert f"the disk of {host.state}/var/lib/pyswarm is full" in self.do(name, "info")
+        host.run("rm", f"{host.state}/var/ballast")
+
+    def reinstall(self, name: str) -> None:
+        shutil.rmtree(self.lab.host(name).state / "var/lib/pyswarm")
+
+    def restart(self, name: str) -> None:
+        """As `systemctl restart pyswarmd`. Not with a clock that is ahead: there the host's init cannot sleep."""
+        host = self.lab.host(name)
+        pid = host.run("pgrep", "-f", "pyswarm.worker.node").stdout.split()[0]
+        host.run("sh", "-c", f"kill {pid}; while [ -e /proc/{pid} ]; do sleep 0.1; done")
+        self._until_pyswarmd(name)
+
+    def _until_pyswarmd(self, name: str) -> None:
+        self.until(lambda: bool(self.pyswarm("info", on=name)), f"pyswarmd on {name}")
+
+    def move(self, name: str, number: int) -> str:
+        """Give a machine another address, and return that."""
+        host = self.lab.host(name)
+        new = f"{host.address.rpartition('.')[0]}.{number}"
+        host.run("sysctl", "-q", "-w", "net.ipv4.conf.eth0.promote_secondaries=1")
+        host.run("ip", "address", "add", f"{new}/{PREFIX_LENGTH}", "dev", "eth0")
+        host.run("ip", "address", "del", f"{host.address}/{PREFIX_LENGTH}", "dev", "eth0")
+        return new
+
+    def join(self, name: str, role: str, *, to: str) -> None:
+        token = self.pyswarm("join-token", "-q", role, on=to).strip()
+        self.do(name, "join", "--token", token, f"{self.lab.host(to).address}:{API_PORT}")
+
+    def until_ready(self, *names: str, on: str = "m1") -> None:
+        def ready() -> list[str]:
+            return sorted(node["Hostname"] for node in self.nodes(on=on) if node["Status"] == "Ready")
+
+        try:
+            self.until(lambda: ready() == sorted(names), f"{names} to be ready", timeout_seconds=90)
+        except TimeoutError:
+            for host in self.up():
+                self.type(host.name, "info")
+                print(host.run("sh", "-c", f"tail -n 8 {host.state}/var/log/pyswarm/*.log").stdout)
+            raise
+
+
+@pytest.fixture
+def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Callable[..., Site]]:
+    """What makes a lab whose machines are off, and belong to no cluster."""
+    labs: list[Lab] = []
+
+    def make(*, managers: int, workers: int) -> Site:
+        labs.append(Lab.create("walk", managers=managers, workers=workers, labs=tmp_path_factory.mktemp("labs")))
+        labs[-1].start_network()
+        return Site(labs[-1])
+
+    yield make
+    for lab in labs:
+        lab.down()
+
+
+def test_a_released_cluster_whose_certificates_have_expired_is_upgraded(site: Callable[..., Site], tmp_path: Path):
+    here, release = site(managers=2, workers=1), tmp_path / "release"
+    release.mkdir()
+    subprocess.run(f"git -C {ROOT} archive {RELEASE} | tar -x -C {release}", shell=True, check=True)
+    subprocess.run([sys.executable, release / "proto/generate.py"], check=True, capture_output=True)
+    for name, host in here.lab.hosts.items():
+        (tmp_path / name).mkdir()
+        (tmp_path / name / "pyswarm").symlink_to(release)
+        host.extra_environment["PYTHONPATH"] = str(tmp_path / name)
+    here.lab.form_cluster()
+    here.pyswarm("secret", "create", "kept", "/etc/hosts")
+    # The released managers do not know the question about paths.
+    nowhere = ("--mount", "type=bind,source=/nowhere,target=/x", "--no-resolve-image", f"{REGISTRY}/none:1")
+    assert here.lab.host("m1").run("pyswarm", "service", "create", "-d", "--name", "old", *nowhere).stderr == ""
+    here.switch_off()
+    here.switch_on("m1", "m2", "w1", day=120)
+    for name in ("m1", "m2", "w1"):
+        (tmp_path / name / "pyswarm").unlink()
+        here.lab.kill(name)
+        here.switch_on(name, day=120)
+        if name == "m1":
+            here.until(lambda: "certificate has expired" in here.type("m1", "raft", "status").stdout, "the cause")
+        if name == "m2":
+            here.until_ready("m1", "m2")
+    here.until_ready("m1", "m2", "w1")
+    assert "kept" in here.do("m2", "secret", "ls")
+
+
+def test_machines_come_back_with_other_addresses(site: Callable[..., Site]):
+    here = site(managers=2, workers=1)
+    here.lab.form_cluster()
+    here.switch_off()
+    here.switch_on("m2", "w1", day=120)
+    moved = {"m2": here.move("m2", 200), "w1": here.move("w1", 201)}
+    here.switch_on("m1", day=120)
+    for name, address in moved.items():
+        here.do(name, "node", "update", "--advertise-addr", address, "self")
+    here.until_ready("m1", "m2", "w1")
+    assert f"{moved['m2']}:7946" in here.do("m1", "raft", "status")
+
+    here.switch_off()
+    here.switch_on("m1", "w1", day=360)
+    address = here.move("m1", 202)
+    here.until(lambda: "none is known" in here.pyswarm("info", on="m1"), "m1 to run without m2")
+    here.do("m1", "init", "--force-new-cluster", "--advertise-addr", address)
+    here.until_ready("m1")
+    here.until(lambda: "not renewed yet: cannot reach" in here.pyswarm("info", on="w1"), "w1 to tell the cause")
+    here.do("w1", "leave", "--force")
+    here.do("w1", "join", "--token", here.pyswarm("join-token", "-q", "worker").strip(), f"{address}:{API_PORT}")
+
+
+def test_the_only_manager_comes_back_with_another_address(site: Callable[..., Site]):
+    here = site(managers=1, workers=0)
+    here.lab.form_cluster()
+    here.switch_off()
+    here.switch_on("m1", day=120)
+    here.do("m1", "node", "update", "--advertise-addr", here.move("m1", 200), "self")
+    here.until_ready("m1")
+
+
+def test_locked_managers_are_unlocked_and_one_that_was_reinstalled_is_replaced(site: Callable[..., Site]):
+    here = site(managers=3, workers=0)
+    here.lab.form_cluster()
+    here.pyswarm("update", "--autolock")
+    key = here.pyswarm("unlock-key", "-q")
+    here.until(lambda: all("autolock" in here.log(name, "pyswarm-manager") for name in ("m1", "m2")), "keys", 20)
+    here.switch_off()
+    here.reinstall("m3")
+    here.switch_on("m1", "m2", "m3", day=120)
+    for name in ("m1", "m2"):
+        here.until(lambda name=name: "locked" in here.pyswarm("info", on=name), f"{name} to be locked")
+        here.do(name, "unlock", input=key)
+    here.until_ready("m1", "m2")
+    here.do("m1", "node", "demote", "m3")
+    here.do("m1", "node", "rm", "--force", "m3")
+    here.join("m3", "manager", to="m1")
+    here.do("m2", "raft", "rotate-key")
+    here.do("m1", "unlock-key", "--rotate")
+    assert "3 of 3 managers in reach" in here.do("m3", "raft", "status")
+
+
+def test_a_manager_whose_journal_is_gone_gets_the_state_again(site: Callable[..., Site]):
+    here = site(managers=3, workers=0)
+    here.lab.form_cluster()
+    here.switch_off()
+    shutil.rmtree(here.lab.host("m3").state / "var/lib/pyswarm/manager/raft")
+    here.switch_on("m1", "m2", "m3", day=120)
+    here.until_ready("m1", "m2", "m3")
+    here.until(lambda: "journal is gone" in here.pyswarm("info", on="m3"), "m3 to tell the cause")
+    here.do("m1", "node", "demote", "m3")
+    here.do("m1", "node", "promote", "m3")
+    here.until(lambda: "3 of 3 managers in reach" in here.pyswarm("raft", "status", on="m3"), "m3 to take part")
+
+
+def test_an_old_backup_is_restored_on_a_reinstalled_disk_and_the_worker_comes_back(
+    site: Callable[..., Site], tmp_path: Path
+):
+    here = site(managers=1, workers=1)
+    here.lab.form_cluster()
+    files = ("--key-file", str(tmp_path / "key"), str(tmp_path / "backup"))
+    here.pyswarm("backup", *files)
+    # The worker's certificate is one that the backup knows nothing of, and has expired as well.
+    here.switch_off()
+    here.switch_on("m1", "w1", day=120)
+    here.until_ready("m1", "w1")
+    here.switch_off()
+    here.reinstall("m1")
+    here.switch_on("m1", "w1", day=240)
+    here.do("m1", "restore", "--advertise-addr", here.lab.host("m1").address, *files)
+    here.until_ready("m1", "w1")
+
+
+def test_no_container_is_replaced_when_the_only_manager_is_restored_after_45_seconds(
+    site: Callable[..., Site], tmp_path: Path
+):
+    here = site(managers=1, workers=1)
+    here.lab.form_cluster()
+    here.pyswarm("node", "update", "--availability", "drain", "m1")
+    here.pyswarm("service", "create", "--name", "web", "--replicas", "3", here.web_image("1"))
+    files = ("--key-file", str(tmp_path / "key"), str(tmp_path / "backup"))
+    here.pyswarm("backup", *files)
+    containers = here.containers(here.lab.host("w1"))
+    here.lab.kill("m1")
+    here.reinstall("m1")
+    time.sleep(45)
+    here.switch_on("m1", day=0)  # with another network card
+    here.do("m1", "restore", "--advertise-addr", here.lab.host("m1").address, *files)
+    here.until_ready("m1", "w1")
+    assert {replica.id for replica in here.running("web")} == set(containers)
+    assert here.containers(here.lab.host("w1")) == containers
+
+
+def test_on_a_full_disk_each_procedure_names_it_and_works_once_there_is_room(site: Callable[..., Site], tmp_path: Path):
+    here = site(managers=1, workers=1)
+    for name in here.lab.hosts:
+        here.switch_on_with_a_small_disk(name)
+    here.lab.form_cluster()
+    m1, w1 = here.lab.host("m1"), here.lab.host("w1")
+    files = ("--key-file", str(tmp_path / "key"), str(tmp_path / "backup"))
+
+    def refused_until_there_is_room(name: str, *words: str) -> None:
+        with here.full_disk(name):
+            assert "`pyswarm system prune`" in here.type(name, *words).stderr
+        here.do(name, *words)
+
+    with here.full_disk("m1"):
+        here.do("m1", "backup", *files)
+        here.do("m1", "system", "df")
+        here.do("m1", "system", "prune", "--force")
+    refused_until_there_is_room("m1", "raft", "rotate-key")
+    with here.full_disk("m1"):  # as in an upgrade
+        here.restart("m1")
+        here.until(lambda: "is full" in here.type("m1", "node", "ls").stderr, "the disk to be named")
+    here.until_ready("m1", "w1")
+    m1.run("ip", "address", "add", f"{m1.address}0/{PREFIX_LENGTH}", "dev", "eth0")
+    with here.full_disk("m1"):
+        said = here.type("m1", "node", "update", "--advertise-addr", f"{m1.address}0", "self").stderr
+        assert "is full" in said or "No space left" in said
+    here.until(lambda: bool(here.pyswarm("node", "update", "--advertise-addr", m1.address, "self")), "m1 to move back")
+    here.until_ready("m1", "w1")
+    with here.full_disk("w1"):
+        here.do("m1", "node", "promote", "w1")
+    here.until(lambda: "2 of 2 managers" in here.pyswarm("raft", "status", on="m1"), "w1 to be a manager", 120)
+
+    w1.partition()
+    here.until(lambda: "none is known" in here.pyswarm("info", on="m1"), "m1 to be alone")
+    refused_until_there_is_room("m1", "init", "--force-new-cluster")
+    with here.full_disk("w1"):
+        here.do("w1", "leave", "--force")
+    assert "Error" not in here.do("w1", "info")
+    w1.heal()
+    token = here.pyswarm("join-token", "-q", "manager", on="m1").strip()
+    refused_until_there_is_room("w1", "join", "--token", token, f"{m1.address}:{API_PORT}")
+    here.do("w1", "leave", "--force")
+    refused_until_there_is_room("w1", "restore", *files)
+    here.do("w1", "update", "--autolock")
+    key = here.pyswarm("unlock-key", "-q", on="w1")
+    here.restart("w1")
+    with here.full_disk("w1"):
+        here.type("w1", "unlock", input=key)
+    here.until(lambda: bool(here.nodes(on="w1")), "w1 to answer once there is room")
