@@ -24,6 +24,7 @@ node-generic-resources = ["gpu=GPU-7a1c", "licence=3"]
 native-executor = false
 [network]
 subnet = "10.230.0.0/16"
+mesh-mark-bit = 20
 [raft]
 heartbeat-seconds = 0.5
 election-seconds = [3, 6.0]
@@ -38,7 +39,7 @@ def test_every_setting_is_read():
     assert (settings.cgroup_parent, settings.log_level) == ("machines/pyswarm", "debug")
     assert settings.labels == (("disk", "ssd"), ("edge", ""))
     assert settings.node_generic_resources == (GenericResource("gpu", name="GPU-7a1c"), GenericResource("licence", 3))
-    assert (settings.native_executor, settings.subnet) == (False, "10.230.0.0/16")
+    assert (settings.native_executor, settings.subnet, settings.mesh_mark_bit) == (False, "10.230.0.0/16", 20)
     assert (settings.heartbeat_seconds, settings.election_seconds) == (0.5, (3.0, 6.0))
     assert set(reading.given) == set(KEYS), "what is new belongs into this test"
 
@@ -76,6 +77,7 @@ def test_how_an_editor_saves_the_file_does_not_matter(saved: bytes):
         ('labels = "disk=ssd"', 'labels cannot be "disk=ssd": write a list of NAME=VALUE, as ["disk=ssd"]'),
         ('[labels]\ndisk = "ssd"', 'labels cannot be {"disk": "ssd"}: write a list of NAME=VALUE, as ["disk=ssd"]'),
         ('cgroup-parent = "/pyswarm"', 'cgroup-parent cannot be "/pyswarm": write a relative path without `..`'),
+        ("network.mesh-mark-bit = 32", "network.mesh-mark-bit cannot be 32: write a number from 0 to 31"),
         ('network.subnet = "10.0.0.1/8"', 'network.subnet cannot be "10.0.0.1/8": write an IPv4 network'),
         ('insecure-registries = ["a", 5]', 'insecure-registries cannot be ["a", 5]: write a list of hosts'),
         ("[raft]\nelection-seconds = [2, 1]", "raft.election-seconds cannot be [2, 1]: write two numbers"),

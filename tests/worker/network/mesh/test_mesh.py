@@ -377,6 +377,7 @@ def test_nothing_of_the_mesh_is_there_without_a_peer_or_after_leaving(mesh: Mach
     first.run_task("web1", (), ON_NETWORK)
 
 
+@pytest.mark.long
 def test_the_mesh_outlasts_its_last_share_only_for_connections_that_are_open(tmp_path):
     made = Machines(tmp_path, (1500, 1500))
     first, second = made.nodes
