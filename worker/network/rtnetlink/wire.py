@@ -45,5 +45,7 @@ def read_number(value: bytes | None) -> int:
 
 
 def read_address(value: bytes | None) -> str:
+    if not value:
+        return ""
     # Not `socket.inet_ntop`: importing PySyncObj replaces that by a function for Windows.
-    return socket.inet_ntoa(value) if len(value) == 4 else str(IPv6Address(value)) if value else ""
+    return socket.inet_ntoa(value) if len(value) == 4 else str(IPv6Address(value))
