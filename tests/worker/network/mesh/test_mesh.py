@@ -129,6 +129,7 @@ def test_connections_are_dealt_in_proportion_to_tasks_and_handed_on_only_once(me
     assert {ask(mesh.client, first.address, 8004)[0] for _ in range(30)} == {"b"}, "the second counts five on the first"
 
 
+@pytest.mark.long
 def test_a_node_that_is_no_entry_serves_its_own_tasks_and_what_it_is_handed(mesh: Machines):
     first, second, third = mesh.nodes
     second.tell(News(place=OwnPlace(2, 4789)))
@@ -288,9 +289,13 @@ def _apply_netplan(node: Node) -> None:
     [
         pytest.param(_flush_rules, id="firewall reload"),
         pytest.param(_apply_netplan, id="netplan apply"),
-        pytest.param(lambda node: ip_batch(node.path, "rule del priority 90"), id="rule"),
+        pytest.param(lambda node: ip_batch(node.path, "rule del priority 90"), id="rule", marks=pytest.mark.long),
         pytest.param(lambda node: ip_batch(node.path, "link del pswmesh"), id="device"),
-        pytest.param(lambda node: ip_batch(node.path, "link set pswmesh down", "link set pswmesh up"), id="down"),
+        pytest.param(
+            lambda node: ip_batch(node.path, "link set pswmesh down", "link set pswmesh up"),
+            id="down",
+            marks=pytest.mark.long,
+        ),
     ],
 )
 def test_what_others_remove_of_the_mesh_is_restored_at_the_next_look(mesh: Machines, break_it: Callable[[Node], None]):
@@ -313,6 +318,7 @@ def test_a_firewall_that_drops_what_is_forwarded_drops_nothing_of_the_mesh(mesh:
         first.machine.nft("".join(table.format(family, "accept") for family in ("ip", "ip6")))
 
 
+@pytest.mark.long
 def test_marks_of_others_stay_and_the_meshs_bit_can_be_moved(mesh: Machines):
     first, second, _ = mesh.nodes
     only_on(mesh, second, 8015)
@@ -342,6 +348,7 @@ def test_the_mesh_holds_nodes_of_the_highest_number(mesh: Machines):
     assert ask(mesh.client, first.address, 8016) == ("only", CLIENT)
 
 
+@pytest.mark.long
 def test_a_node_that_has_another_address_is_followed(mesh: Machines):
     first, second, _ = mesh.nodes
     only_on(mesh, second, 8017)
@@ -352,6 +359,7 @@ def test_a_node_that_has_another_address_is_followed(mesh: Machines):
     assert (ask(mesh.client, first.address, 8017)[0], first.network.troubles()) == ("only", ())
 
 
+@pytest.mark.long
 def test_nothing_of_the_mesh_is_there_without_a_peer_or_after_leaving(mesh: Machines):
     def traces(node: Node) -> list[str]:
         told = [
