@@ -44,10 +44,10 @@ _WITH_NAMES = ("services", "networks", "volumes", "secrets", "configs", f"{_SERV
 _OF_ANY_TYPE = ("environment", "labels", "sysctls", "extra_hosts", "options", "driver_opts", "ports", "expose", "args")
 """Sections and lists whose entries may be texts or numbers."""
 _NOT_FOR_DOCKER = frozenset(
-    {"name", f"{_SERVICE}.attach", f"{_SERVICE}.develop"}
+    {"name", "version", f"{_SERVICE}.attach", f"{_SERVICE}.develop"}
     | {f"{_SERVICE}.ports.*.{key}" for key in ("app_protocol", "host_ip", "name")}
 )
-"""What changes nothing here, and is refused there."""
+"""What changes nothing here, and is refused there. With a `version`, Docker refuses all that came after it."""
 
 
 def text_of(tree: Node, *, has_variables: bool) -> str:

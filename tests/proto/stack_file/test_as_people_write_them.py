@@ -195,6 +195,7 @@ def test_what_config_prints_has_the_types_that_docker_asks_for() -> None:
     """Its schema wants numbers and flags here, and texts there, whatever a variable made of them."""
     first = """
 name: shop
+version: "3.8"
 services:
   web:
     image: web:1
