@@ -5,7 +5,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from lib.builders import a_node
+from lib.builders import a_node, with_overlay
 from lib.live_manager import LiveManager, live_manager
 from msgspec.structs import replace
 
@@ -34,6 +34,7 @@ def manager(pyswarm: Any) -> Iterator[LiveManager]:
 def upgraded(manager: LiveManager) -> LiveManager:
     assert manager.seen.cluster is not None
     manager.write(Update(replace(manager.seen.cluster, format=FORMAT)))
+    manager.write(*(Update(with_overlay(node, number)) for number, node in enumerate(manager.seen.nodes(), start=1)))
     return manager
 
 
@@ -72,6 +73,9 @@ def test_a_deploy_fails_when_a_service_can_never_start(pyswarm: Any, upgraded: L
 
 
 def test_while_an_older_manager_is_there_all_start_at_once(pyswarm: Any, manager: LiveManager, file: str) -> None:
+    # On no network: one that came with the second deploy would replace the tasks.
+    apart = SHOP.replace("{image:", "{network_mode: bridge, image:")
+    Path(file).write_text(apart.replace("  web:\n", "  web:\n    network_mode: bridge\n"))
     manager.stuck.add("r/db:1")
     pyswarm.ok("stack", "deploy", "--resolve-image", "never", "-d", "-c", file, "shop")
     manager.until(lambda: len(manager.running("shop_web")) == 2)
