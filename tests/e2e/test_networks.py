@@ -141,8 +141,8 @@ def test_killing_the_daemons_loses_no_question_and_no_request(stacks: Talking):
 
 
 def test_a_container_is_connected_to_an_attachable_network_and_disconnected_on_a_worker(stacks: Talking):
-    backup, ask = stacks.one_of("blog_backup"), stacks.cluster.pyswarm
-    assert "not manually attachable" in stacks.cluster.refused("network", "connect", "blog_default", backup.id, on="w1")
+    backup, on_m1, ask = stacks.one_of("blog_backup"), stacks.one_of("blog_db").id, stacks.cluster.pyswarm
+    assert "not manually attachable" in stacks.cluster.refused("network", "connect", "shop_default", on_m1, on="m1")
     ask("network", "connect", "--alias", "guest", "shared", backup.id, on="w1")
     stacks.cluster.until(lambda: stacks.pages(backup, "shop_db") == ["shop-db"], "the other stack to be reached")
     stacks.cluster.until(lambda: stacks.pages(stacks.one_of("blog_db"), "guest") == [backup.id[:12]], "its alias")

@@ -40,7 +40,7 @@ class Talking:
 
     def pages(self, task: Replica, *names: str) -> list[str]:
         """Return who answers a task under each name, "-" where nobody does."""
-        script = f"for name in {' '.join(names)}; do timeout 5 wget -qO- http://$name/ || echo -; done"
+        script = f"for name in {' '.join(names)}; do timeout 3 wget -qO- http://$name/ || echo -; done"
         return [line.split()[0] for line in self.execute(task, script).stdout.splitlines()]
 
     def addresses(self, task: Replica) -> list[str]:

@@ -18,6 +18,8 @@ log = get_logger(__name__)
 
 RETRY_SECONDS = 2.0
 
+BROKEN_REMEDY = "This is a fault of pyswarm: please report it, with what the log of the node's worker says."
+
 NEWS_WAITING_MAX = 1_000
 """More of them are made one."""
 
@@ -92,6 +94,10 @@ class Following:
             self._note(follower, NetworkTrouble(error.message, error.remedy))
         except OSError as error:
             self._note(follower, NetworkTrouble(f"the node's network cannot be set up: {error}"))
+        except Exception as error:  # noqa: BLE001 - a worker that ended here at each start would cost the node its tasks
+            if follower not in self._failed:
+                log.exception("a part of the network is broken", part=type(follower).__name__)
+            self._note(follower, NetworkTrouble(f"the node's network is broken: {error!r}", BROKEN_REMEDY))
         else:
             self._failed.pop(follower, None)
 

@@ -128,7 +128,8 @@ class Networks:
 
     async def publish(self, container_id: str, ports: Ports) -> None:
         """Open a running container's ports. Raises AlreadyExists when another process of the machine uses one."""
-        await self._machine.publish(container_id, ports)
+        if ports:
+            await self._machine.publish(container_id, ports)
 
     async def unpublish(self, container_id: str) -> None:
         await self._machine.unpublish(container_id)

@@ -76,6 +76,15 @@ async def test_a_part_that_fails_says_why_and_compares_all_it_has_until_that_suc
     assert failing.asked == ["all ", "all a"]
 
 
+async def test_a_part_with_a_fault_of_ours_does_not_end_the_worker(tmp_path: Path):
+    broken = Part()
+    broken.failure = KeyError("t1")
+    async with followed_by(tmp_path, broken) as node:
+        assert node.troubles() == (
+            NetworkTrouble("the node's network is broken: KeyError('t1')", following.BROKEN_REMEDY),
+        )
+
+
 async def test_news_that_pile_up_are_made_one_and_none_is_lost(tmp_path: Path, monkeypatch: pytest.MonkeyPatch):
     monkeypatch.setattr(following, "NEWS_WAITING_MAX", 2)
     part = Part()
