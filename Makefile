@@ -161,6 +161,11 @@ bench-runtime: test-prerequisites
 bench-network: test-prerequisites
 	@$(PY) tests/bench/network.py $(OPTIONS)
 
+# What it costs a manager to tell 5,000 nodes of 100,000 endpoints.
+.PHONY: bench-network-news
+bench-network-news: build
+	@$(PY) tests/bench/network_news.py $(OPTIONS)
+
 # A task's log from another node, in a lab of two hosts.
 .PHONY: bench-logs
 bench-logs: test-prerequisites

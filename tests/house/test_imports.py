@@ -3,6 +3,7 @@
 import ast
 import subprocess
 import sys
+import tomllib
 from pathlib import Path
 
 import pytest
@@ -23,21 +24,11 @@ IMPURE = {
     *("asyncio", "time", "random", "secrets", "uuid", "os", "socket", "subprocess", "threading", "grpc", "pysyncobj"),
     *("multiprocessing", "concurrent", "tempfile", "shutil", "selectors", "signal"),
 }
-PURE_PACKAGES = (
-    "pyswarm.proto.model",
-    "pyswarm.proto.codec",
-    "pyswarm.manager.orchestrator",
-    "pyswarm.manager.scheduler",
-    "pyswarm.manager.tasks",
-    "pyswarm.manager.allocator",
-    "pyswarm.worker.network.plan",
-)
+CONTRACTS = tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]["importlinter"]["contracts"]
+PURE_PACKAGES = next(each["source_modules"] for each in CONTRACTS if each["name"] == "Decisions are pure")
 PURE_MODULES = (
     "pyswarm.proto.errors",
     "pyswarm.proto.backoff",
-    "pyswarm.manager.dispatcher.assignments",
-    "pyswarm.manager.dispatcher.liveness",
-    "pyswarm.manager.dispatcher.reports",
     "pyswarm.manager.store.changes",
     "pyswarm.manager.store.kinds",
     "pyswarm.manager.store.conflict",
