@@ -15,7 +15,7 @@ from pyswarm.proto.codec.stack_file.networks import DEFAULT, Declared, declared_
 from pyswarm.proto.codec.stack_file.reader import Section, did_you_mean
 from pyswarm.proto.codec.stack_file.vocabulary import NETWORK_USE
 from pyswarm.proto.codec.validate_references import alias_problems
-from pyswarm.proto.model.networks import BUILT_IN, HOST, NONE, NetworkReference, NetworkSpec
+from pyswarm.proto.model.networks import BRIDGE, BUILT_IN, HOST, NONE, NetworkReference, NetworkSpec
 
 _Uses = dict[str, NetworkReference]
 """A service's networks by their names in the cluster."""
@@ -42,7 +42,8 @@ def memberships_of(top: Section, *, stack: str, warnings: list[str]) -> Membersh
     used: set[str] = set()
     for name, service in entries.items():
         if mode := _mode(service, warnings):
-            uses[name] = {mode: NetworkReference(network_name=mode)}
+            # A task without networks is on bridge already: to name it would replace such tasks for nothing.
+            uses[name] = {} if mode == BRIDGE else {mode: NetworkReference(network_name=mode)}
         else:
             named = dict(_named(service, declared))
             used |= named.keys()

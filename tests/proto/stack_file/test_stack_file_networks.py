@@ -78,11 +78,17 @@ def test_all_that_can_be_said_of_a_network_is_carried_out() -> None:
     assert (use.aliases, use.options, found.warnings) == (("www", "web"), {"k": "1"}, ())
 
 
-@pytest.mark.parametrize("name", ["host", "bridge", "none"])
+@pytest.mark.parametrize("name", ["host", "none"])
 def test_a_built_in_network_is_named_as_external_or_as_the_mode(name: str) -> None:
     for text in (file("networks: [own]", f"{{own: {{external: true, name: {name}}}}}"), file(f"network_mode: {name}")):
         found = parse(text)
         assert (names(found), found.networks, found.external_networks, found.warnings) == ([{name: []}], (), {}, ())
+
+
+def test_the_mode_bridge_is_no_network_so_that_tasks_from_before_networks_stay() -> None:
+    found = parse(file("network_mode: bridge"))
+    assert (names(found), found.networks, found.warnings) == ([{}], (), ())
+    assert names(parse(file("networks: [bridge]", "{bridge: {external: true}}"))) == [{"bridge": []}]
 
 
 @pytest.mark.parametrize(
