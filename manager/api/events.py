@@ -29,13 +29,10 @@ async def tell_events(store: Store, request: pb.EventsRequest, clock: Clock) -> 
     remembered_since, subscription = _follow(store, from_the_past=request.since > 0 or ends_now)
     with subscription:
         yield pb.ClusterEvent(at=remembered_since)
-        last_at = remembered_since
         while not ends_now or subscription.waiting:
             commit = await anext(subscription)
             await asyncio.sleep(0)  # thousands may be remembered, and nobody told of any
-            is_past = ends_now or bool(subscription.waiting)
-            for message in _messages(commit, kinds, last_at if is_past else clock.now()):
-                last_at = message.at
+            for message in _messages(commit, kinds):
                 if message.at >= request.since and not 0 < request.until < message.at:
                     yield message
 
@@ -52,10 +49,10 @@ def _follow(store: Store, *, from_the_past: bool) -> tuple[float, Subscription]:
     return 0.0, subscription
 
 
-def _messages(commit: Commit, kinds: set[str], otherwise_at: float) -> list[pb.ClusterEvent]:
-    """Return the events of a commit; one that deletes has no moment of its own."""
+def _messages(commit: Commit, kinds: set[str]) -> list[pb.ClusterEvent]:
+    """Return the events of a commit. One that only deletes stores no moment: that of its applying is told."""
     moments = [event.object.updated_at for event in commit.events if event.action != "delete"]
-    at = max(moments, default=0.0) or otherwise_at
+    at = max(moments, default=0.0) or commit.applied_at
     return [
         pb.ClusterEvent(type=h.type, action=h.action, id=h.id, attributes=h.attributes, at=at, index=commit.version)
         for h in happenings(commit.events, commit.snapshot)

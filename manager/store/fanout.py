@@ -11,6 +11,7 @@ from operator import attrgetter
 from typing import Any, Final, TypeVar
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from pyswarm.manager.store.kinds import KINDS, By, Kind
 from pyswarm.manager.store.transition import Event
@@ -142,7 +143,7 @@ def aspects_of(event: Event, ways: Mapping[tuple[Kind, By], int]) -> Iterator[Se
 
 
 def _narrowed(commit: Commit, events: tuple[Event, ...]) -> Commit:
-    return commit if len(events) == len(commit.events) else Commit(commit.version, events, commit.snapshot)
+    return commit if len(events) == len(commit.events) else replace(commit, events=events)
 
 
 def _are_broad(selectors: frozenset[Selector]) -> bool:

@@ -30,6 +30,7 @@ from pyswarm.manager.store.running_tally import BEHIND_MAX, RunningTally
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.transition import Event
 from pyswarm.manager.store.watch import QUEUE_LIMIT, Commit, Overrun, Restored, Subscription
+from pyswarm.proto.clock import SYSTEM_CLOCK, Clock
 from pyswarm.proto.log import get_logger
 
 __all__ = ["Commit", "Event", "Overrun", "Restored", "Selector", "Store", "Subscription"]
@@ -46,7 +47,8 @@ CHANGES_UNCOLLECTED: Final = 250
 class Store:
     """Implements `manager.raft.port.StateMachine`. Consensus may call it from a thread of its own."""
 
-    def __init__(self, *, history_events: int = HISTORY_EVENTS) -> None:
+    def __init__(self, *, history_events: int = HISTORY_EVENTS, clock: Clock = SYSTEM_CLOCK) -> None:
+        self._clock = clock
         self._state: State = EMPTY
         # Held for microseconds: makes "the view and every commit after it" one step against an apply in
         # another thread. Never held while anything is awaited or proposed.
@@ -166,7 +168,7 @@ class Store:
                 # Twice what came: it shall not stay so.
                 self._count(2 * len(events))
             if events:
-                commit = Commit(index, events, state.view)
+                commit = Commit(index, events, state.view, self._clock.now())
                 self._history.append(commit)
                 self._fanout.deliver(commit)
         if isinstance(outcome, Invalid):

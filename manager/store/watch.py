@@ -32,6 +32,8 @@ class Commit(Struct, frozen=True):
     version: int
     events: tuple[Event, ...]
     snapshot: Snapshot
+    applied_at: float = 0.0
+    """Seconds since the epoch, here: for people alone, since a journal is applied again at each start."""
 
 
 class Overrun(Unavailable):

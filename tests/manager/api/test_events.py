@@ -6,7 +6,7 @@ from lib.builders import FakeClock, a_node
 
 from pyswarm.manager.api.events import tell_events
 from pyswarm.manager.store.apply import Entry, encode_entry
-from pyswarm.manager.store.changes import Create
+from pyswarm.manager.store.changes import Create, Delete
 from pyswarm.manager.store.store import Store
 from pyswarm.proto.v1 import control_pb2 as pb
 
@@ -30,3 +30,14 @@ async def test_others_get_their_turn_between_remembered_commits():
     waiting.cancel()
     assert len(told) == 1
     assert turns >= COMMITS
+
+
+async def test_a_removal_is_told_with_its_own_moment_and_not_with_that_of_the_event_before():
+    clock = FakeClock()
+    store = Store(clock=clock)
+    store.apply(1, encode_entry(Entry("c", 1, 1, (Create(a_node("n1", version=0)),))))
+    clock.advance(90)
+    store.apply(2, encode_entry(Entry("c", 2, 2, (Delete("node", "n1"),))))
+    request = pb.EventsRequest(since=clock.now() - 1, until=clock.now())
+    _, *told = [event async for event in tell_events(store, request, clock)]
+    assert [(event.action, event.at) for event in told] == [("remove", clock.now())]
