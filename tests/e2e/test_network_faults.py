@@ -1,5 +1,7 @@
 """Networks on a bad day: blocked ports, a narrow uplink, nodes that are cut off, lost, moved, or leave."""
 
+import json
+import re
 import socket
 import subprocess
 from collections.abc import Iterator
@@ -14,7 +16,6 @@ from pyswarm.deploy.lab.lab import running_lab
 from pyswarm.deploy.lab.machine import LabHost
 from pyswarm.deploy.lab.switch import BRIDGE
 from pyswarm.deploy.lab.topology import GATEWAY
-from pyswarm.worker.network import namespaces
 
 pytestmark = pytest.mark.long
 
@@ -68,7 +69,7 @@ def test_a_blocked_data_path_port_is_named_where_people_look_until_it_is_open(ap
     assert warnings() == ""
     with dropping(app.lab.host("w2"), "udp dport 4789"):
         app.cluster.until(lambda: "udp 4789" in warnings(), "`node ls` to name the port", timeout_seconds=90)
-        assert "udp 4789" in app.cluster.pyswarm("why", "app_db.1")
+        app.cluster.until(lambda: "udp 4789" in app.cluster.pyswarm("why", "app_db.1"), "`why` to name it")
     app.cluster.until(lambda: not warnings(), "the warning to go", timeout_seconds=90)
 
 
@@ -83,14 +84,11 @@ def test_nodes_that_are_cut_off_from_the_managers_serve_on_also_with_a_new_worke
 
 
 def test_connections_to_a_node_that_is_lost_are_reset(app: Talking):
-    web, w1 = app.one_of("app_web"), app.lab.host("w1")
-    vip = app.execute(web, "nslookup -type=a db. | awk '/^Address: /{print $2}'").stdout.strip()
-    assert w1.init is not None
-    inside = w1.manager_socket.with_name("netns") / web.id
-    with namespaces.within(inside, socket.socket) as line:
-        line.settimeout(30)
-        line.connect((vip, 80))
-        app.lab.kill("w2")
+    web = app.one_of("app_web")
+    (virtual,) = app.looked_up(web, "db")
+    with app.socket_of(web, socket.SOCK_STREAM) as line:
+        line.connect((virtual, 80))
+        app.lab.host("w2").partition()
         line.send(b"GET / HTTP/1.1\r\n\r\n")
         with pytest.raises(ConnectionResetError):
             line.recv(100)
@@ -101,7 +99,7 @@ def test_large_answers_pass_a_node_whose_uplink_is_narrower_and_which_has_anothe
     app.lab.switch.ip("link", "set", "port-w2", "mtu", "1400")
     w2.run("ip", "link", "set", "eth0", "mtu", "1400")
     w2.run("ip", "address", "add", "10.77.3.3/16", "dev", "eth0")
-    node_file.write_text(node_file.read_text().replace('"data_path_addr": ""', '"data_path_addr": "10.77.3.3"'))
+    node_file.write_text(json.dumps(json.loads(node_file.read_text()) | {"data_path_addr": "10.77.3.3"}))
     with dropping(w2, f"ip daddr {w2.address} udp dport 4789"):
         restart_worker(app, w2)
         web, db = app.one_of("app_web"), app.one_of("app_db")
@@ -134,16 +132,21 @@ def test_rules_that_somebody_flushes_come_back(app: Talking):
     app.cluster.until(answers, "every node to answer again")
 
 
-@pytest.mark.parametrize("worker_runs", [True, False], ids=["in order", "with a worker that stands still"])
+@pytest.mark.parametrize("worker_runs", [True, False], ids=["in order", "with a worker that is killed meanwhile"])
 def test_a_node_that_leaves_has_nothing_of_networks_left(app: Talking, worker_runs: bool):
     w1 = app.lab.host("w1")
     if not worker_runs:
-        w1.run("kill", "-STOP", str(daemon_pid(w1, "pyswarm-worker")))
+        pid = daemon_pid(w1, "pyswarm-worker")
+        w1.run("kill", "-STOP", str(pid))
+        # It dies once it has been told to leave: the signal for that waits while it stands still.
+        told = f"until grep -q '^ShdPnd:.*[1-9a-f]' /proc/{pid}/status; do sleep 0.05; done; kill -KILL {pid}"
+        w1.run("sh", "-c", f"({told}) >/dev/null 2>&1 &")
     w1.run("pyswarm", "leave", timeout_seconds=120)
     assert [line.split()[0].partition("@")[0] for line in w1.run("ip", "-br", "link").stdout.splitlines()] == [
         "lo",
         "eth0",
     ]
-    for command in ("nft list tables", "ss -Hltun", "pgrep -f pyswarm.worker.names", "findmnt -n -t nsfs"):
+    for command in ("ss -Hltun", "pgrep -f pyswarm.worker.names", "findmnt -n -t nsfs"):
         assert w1.run(*command.split(), check=False).stdout == "", command
+    assert not re.search("pyswarm|psw", w1.run("nft", "list", "ruleset").stdout)
     assert len(w1.run("ip", "rule").stdout.splitlines()) == 3

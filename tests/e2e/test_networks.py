@@ -1,6 +1,7 @@
 """Services find and reach each other: two stacks that share a network, as people write them, on five hosts."""
 
 import json
+import socket
 from collections.abc import Iterator
 
 import pytest
@@ -46,9 +47,11 @@ services:
     deploy: {{placement: {{constraints: [node.hostname == w1]}}}}
   cache:
     image: {talker.IMAGE}
-    hostname: "cache-{{{{.Task.Slot}}}}"
     networks: [default, shared]
-    deploy: {{endpoint_mode: dnsrr, replicas: 2}}
+    deploy:
+      endpoint_mode: dnsrr
+      replicas: 2
+      placement: {{constraints: [node.role == worker], max_replicas_per_node: 1}}
 networks:
   shared: {{external: true}}
 """
@@ -86,15 +89,31 @@ def test_stacks_that_share_a_network_each_have_their_own_db_and_can_name_the_oth
 
 
 def test_the_name_of_a_service_without_a_virtual_address_means_all_its_tasks(stacks: Talking):
-    assert set(stacks.pages(stacks.one_of("shop_db"), *["cache"] * 30)) == {"cache-1", "cache-2"}
+    tasks = {stacks.addresses(task)[0] for task in stacks.cluster.running("shop_cache")}
+    assert len(tasks) == 2
+    assert stacks.looked_up(stacks.one_of("blog_db"), "shop_cache") == tasks
+
+
+def test_a_broadcast_reaches_nobody_not_even_on_the_same_node(stacks: Talking):
+    sender = stacks.one_of("shop_db")
+    assert sender.host in {task.host for task in stacks.cluster.running("shop_cache")}
+    (far_away,) = stacks.looked_up(sender, "blog_db")
+    with stacks.socket_of(sender, socket.SOCK_DGRAM) as line:
+        line.setsockopt(socket.SOL_SOCKET, socket.SO_BROADCAST, 1)
+        line.setsockopt(socket.SOL_SOCKET, socket.SO_BINDTODEVICE, b"eth0")
+        for address in ("255.255.255.255", "224.0.0.1", far_away):
+            line.sendto(b"who is there?", (address, 53))
+        assert set(iter(lambda: line.recv(100).split()[0], b"blog-db")) == {b"shop-db"}
 
 
 def test_tasks_of_different_networks_do_not_meet_and_an_internal_one_leads_nowhere(stacks: Talking):
     backup, shop = stacks.one_of("blog_backup"), stacks.one_of("shop_db")
     assert backup.host == shop.host
     (in_vault,) = stacks.addresses(backup)
-    assert stacks.pages(shop, in_vault, "blog_backup") == ["-", "-"]
-    assert stacks.pages(backup, "db", *stacks.addresses(shop), f"{GATEWAY}:5000") == ["blog-db", "-", "-", "-"]
+    assert stacks.pages(shop, in_vault, "blog_backup", seconds=1) == ["-", "-"]
+    assert stacks.pages(backup, "db", *stacks.addresses(shop), f"{GATEWAY}:5000/v2") == ["blog-db", "-", "-", "-"]
+    on_the_same_bridge = stacks.addresses(next(t for t in stacks.cluster.running("shop_cache") if t.host == "w1"))[-1]
+    assert stacks.pages(shop, on_the_same_bridge, seconds=1) == ["-"]
     assert stacks.pages(shop, f"{GATEWAY}:5000/v2") != ["-"], "others get out"
 
 

@@ -3,6 +3,7 @@
 from lib.cluster import Cluster
 
 from pyswarm.deploy.lab.machine import LabHost
+from pyswarm.proto.model.networks import DEFAULT_DATA_PATH_PORT
 from pyswarm.proto.paths import PORTS
 
 
@@ -10,6 +11,9 @@ def listening(host: LabHost) -> set[str]:
     return {line.split()[4] for line in host.run("ss", "-H", "-ltun").stdout.splitlines()}
 
 
-def test_a_manager_listens_on_its_ports_on_ipv4_and_a_worker_on_none(cluster: Cluster):
-    assert listening(cluster.lab.host("m1")) == {f"0.0.0.0:{port}" for port in PORTS}
-    assert listening(cluster.lab.host("w1")) == set()
+def test_a_manager_listens_on_its_ports_on_ipv4_and_a_worker_on_none_but_while_tasks_need_the_data_path(web: Cluster):
+    manager, worker = web.lab.host("m1"), web.lab.host("w1")
+    own, data_path = {f"0.0.0.0:{port}" for port in PORTS}, {f"0.0.0.0:{DEFAULT_DATA_PATH_PORT}"}
+    assert (listening(manager), listening(worker)) == (own | data_path, data_path)
+    web.remove_web()
+    web.until(lambda: (listening(manager), listening(worker)) == (own, set()), "the data path's port to be closed")

@@ -1,4 +1,4 @@
-"""docs/reference/swarm-mistakes.md names a test for each mistake: all 59 are there, and the tests exist."""
+"""The tables of Swarm's mistakes and of its networks' faults are whole, and the tests that they name exist."""
 
 import ast
 import re
@@ -6,18 +6,22 @@ import re
 import pytest
 from lib.source import ROOT, tree_of
 
-TABLE = ROOT / "docs" / "reference" / "swarm-mistakes.md"
-ROWS = dict(re.findall(r"^\| (\d+) \| .* \| (.*) \|$", TABLE.read_text(), re.MULTILINE))
+COUNTS = {"swarm-mistakes.md": 59, "networking.md": 42}
+ROWS = {
+    (page, int(number)): tests
+    for page in COUNTS
+    for number, tests in re.findall(r"^\| (\d+) \| .* \| (.*) \|$", (ROOT / "docs/reference" / page).read_text(), re.M)
+}
 
 
 def test_every_mistake_has_a_row() -> None:
-    assert [int(number) for number in ROWS] == list(range(1, 60))
+    assert list(ROWS) == [(page, number) for page, count in COUNTS.items() for number in range(1, count + 1)]
 
 
-@pytest.mark.parametrize("number", ROWS)
-def test_the_tests_of_a_row_exist(number: str) -> None:
-    named = re.findall(r"`([^`:]+)::(test_\w+)`", ROWS[number])
-    assert named or re.fullmatch(r"no [a-z ]+ yet", ROWS[number]), "a row names tests, or what there is not yet"
+@pytest.mark.parametrize("row", ROWS, ids=str)
+def test_the_tests_of_a_row_exist(row: tuple[str, int]) -> None:
+    named = re.findall(r"`([^`:]+)::(test_\w+)`", ROWS[row])
+    assert named or re.fullmatch(r"no [a-z ]+ yet", ROWS[row]), "a row names tests, or what there is not yet"
     for file, name in named:
         found = tree_of((ROOT / "tests" / file).relative_to(ROOT)).body
         assert name in {node.name for node in found if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef)}

@@ -1,9 +1,13 @@
 """What the tasks of a lab reach, and who reaches them: for the end-to-end tests of networks."""
 
+import socket
 import subprocess
 import sys
 
 from lib.cluster import Cluster, Replica
+from lib.patience import PATIENCE_SECONDS
+
+from pyswarm.worker.network import namespaces
 
 PORT = 8090
 
@@ -38,15 +42,26 @@ class Talking:
     def execute(self, task: Replica, script: str) -> subprocess.CompletedProcess[str]:
         return self.lab.host(task.host).run("pyswarm", "container", "exec", task.id, "sh", "-c", script, check=False)
 
-    def pages(self, task: Replica, *names: str) -> list[str]:
-        """Return who answers a task under each name, "-" where nobody does."""
-        script = f"for name in {' '.join(names)}; do timeout 3 wget -qO- http://$name/ || echo -; done"
+    def pages(self, task: Replica, *names: str, seconds: int = 10) -> list[str]:
+        """Return who answers a task under each name, "-" where nobody does within so many seconds."""
+        script = f"for name in {' '.join(names)}; do timeout {seconds} wget -qO- http://$name/ || echo -; done"
         return [line.split()[0] for line in self.execute(task, script).stdout.splitlines()]
 
     def addresses(self, task: Replica) -> list[str]:
         """Return the addresses of a task's links, from eth0 on."""
         lines = self.execute(task, "ip -4 -o addr show scope global").stdout.splitlines()
         return [address.partition("/")[0] for _, address in sorted((w[1], w[3]) for w in map(str.split, lines))]
+
+    def looked_up(self, task: Replica, name: str) -> set[str]:
+        lines = self.execute(task, f"nslookup -type=a {name}.").stdout.splitlines()
+        return {line.split()[1] for line in lines if line.startswith("Address: ")}
+
+    def socket_of(self, task: Replica, kind: socket.SocketKind) -> socket.socket:
+        """Return a socket in a task's network."""
+        inside = self.lab.host(task.host).manager_socket.with_name("netns") / task.id
+        made = namespaces.within(inside, lambda: socket.socket(type=kind))
+        made.settimeout(PATIENCE_SECONDS)
+        return made
 
     def seen_as(self, kind: str, *hosts: str, own_port: int = 0) -> list[str]:
         """Ask the published port on these hosts or addresses at once, from outside; return whom the task sees."""

@@ -94,7 +94,7 @@ class Following:
             self._note(follower, NetworkTrouble(error.message, error.remedy))
         except OSError as error:
             self._note(follower, NetworkTrouble(f"the node's network cannot be set up: {error}"))
-        except Exception as error:  # noqa: BLE001 - a worker that ended here at each start would cost the node its tasks
+        except Exception as error:  # a worker that ended here at each start would cost the node its tasks
             if follower not in self._failed:
                 log.exception("a part of the network is broken", part=type(follower).__name__)
             self._note(follower, NetworkTrouble(f"the node's network is broken: {error!r}", BROKEN_REMEDY))
