@@ -54,8 +54,13 @@ class Bridge:
         self._links.cut(host_link(task_id))
 
     def unwire(self, task_id: str) -> None:
-        self.cut(task_id)
+        """Let a task's namespace go. Its address and its wire's name are free at once, and nothing is waited for."""
+        self._links.retired.add(host_link(task_id))
         namespaces.remove(self._directory / task_id)
+
+    def sweep(self) -> None:
+        """Remove the wires that have not gone with their namespaces."""
+        self._links.retired.sweep()
 
     def leave_subnets_without(self, addresses: Collection[str]) -> bool:
         """Give up former ones that hold none of these: the machine may have a use for them. Return whether any went."""
@@ -67,6 +72,7 @@ class Bridge:
         return bool(former)
 
     def remove(self) -> None:
+        self.sweep()
         self._links.cut(BRIDGE)
 
     def close(self) -> None:

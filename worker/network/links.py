@@ -11,7 +11,7 @@ from pyswarm.worker.network import namespaces, routing_switches, rtnetlink
 from pyswarm.worker.network.ipam import GATEWAY6, SUBNET6, address6_of
 from pyswarm.worker.network.joining import PLAIN, Joining
 from pyswarm.worker.network.plan import BRIDGE, hardware_address_of
-from pyswarm.worker.network.rtnetlink import EXISTS, GONE, LOOPBACK_INDEX, Door
+from pyswarm.worker.network.rtnetlink import EXISTS, GONE, LOOPBACK_INDEX, Door, Retired
 
 log = get_logger(__name__)
 
@@ -26,6 +26,7 @@ class Links:
 
     def __init__(self) -> None:
         self._door = Door()
+        self.retired = Retired(self._door)
         self._namespace = os.open("/proc/thread-self/ns/net", os.O_RDONLY | os.O_CLOEXEC)
 
     def close(self) -> None:

@@ -136,6 +136,7 @@ class MachineSide:
             self._mend(self._rules.open_ports.counts())
         self.mesh.look(have_rules_changed=have_rules_changed)
         self._looked_at = generation
+        self.bridge.sweep()
 
     def remove_everything(self) -> None:
         self.mesh.remove_everything()

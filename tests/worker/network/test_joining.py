@@ -12,7 +12,7 @@ import pytest
 from lib.mesh_machines import CLIENT, CLIENT6, Machines, Node, Program, ask, ip_batch, reaches, socket_in
 
 from pyswarm.proto.errors import AlreadyExists, InvalidArgument
-from pyswarm.worker.network import namespaces
+from pyswarm.worker.network import namespaces, rtnetlink
 from pyswarm.worker.network.ipam import address6_of
 from pyswarm.worker.network.node_network import Joining
 
@@ -170,3 +170,20 @@ def test_bad_requests_are_refused_with_nothing_done(machines: Machines):
         process.listen()
         with pytest.raises(AlreadyExists, match="8102/tcp"):
             node.do(node.network.check([("tcp", 8102, 80)]))
+
+
+def test_a_task_that_ends_waits_for_no_removal_and_may_begin_again_at_once(
+    machines: Machines, monkeypatch: pytest.MonkeyPatch
+):
+    node = machines.nodes[1]
+    with monkeypatch.context() as patched, socket_in(node.run_task("again").namespace, ""):  # which keeps the namespace
+        patched.delattr(rtnetlink, "del_link")
+        address = node.network.address_of("again")
+        node.end_task("again")
+        node.run_task("again")
+        assert ask(node.path, address, 80)[0] == "again"
+        node.end_task("again")
+        assert "psw-" in node.machine.ip("link")
+        node.restart()
+        node.look()
+        assert "psw-" not in node.machine.ip("link")

@@ -76,7 +76,10 @@ class Overlay:
         await self._run(lambda: self._plug(Plug(container_id, network_id, address, link, str(namespace))))
 
     async def unplug(self, container_id: str, *, network_id: str = "") -> None:
-        """Take a container's link to a network away, or all of its links; does nothing where there is none."""
+        """Take a container's link to a network away, or all of its links; does nothing where there is none.
+
+        When all go, they pass nothing from now on and their addresses are free, but they are removed only later.
+        """
         await self._with_router(lambda router: router.unplug(container_id, network_id))
 
     async def plugged(self) -> Mapping[str, Collection[str]]:

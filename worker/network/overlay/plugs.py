@@ -70,6 +70,9 @@ class Plugs:
         alias = _alias_of(plug)
         with closing(namespaces.Held(Path(plug.namespace))) as held, held.run(Door) as inside:
             outer, inner = self._space.door.link(plug_name(plug.address)), inside.link(plug.link)
+            if inner is not None and (outer is None or outer.alias != alias):
+                self._space.retired.sweep()  # it may be the other end of one of those
+                inner = inside.link(plug.link)
             is_own = inner is not None and inner.hardware_address == hardware_address_of(plug.address)
             if outer is not None and outer.alias == alias and is_own:
                 self._remember(plug)
@@ -93,8 +96,12 @@ class Plugs:
         self._remember(plug)
 
     def unplug(self, container_id: str, network_id: str) -> None:
+        """A container that loses one link runs on, and is not to see it any more. One that loses all has ended."""
         for plug in list(self._by_container.get(container_id, {}).values()):
-            if network_id in ("", plug.network_id):
+            if not network_id:
+                self._space.retired.add(plug_name(plug.address))
+                self._forget(plug.address)
+            elif network_id == plug.network_id:
                 self._cut(plug.address)
 
     def converge(self, networks: Mapping[str, NetworkSettings]) -> list[Route]:
@@ -170,6 +177,9 @@ class Plugs:
 
     def _cut(self, address: str) -> None:
         self._space.door.ask([rtnetlink.del_link(plug_name(address))], accept=(errno.ENODEV,))
+        self._forget(address)
+
+    def _forget(self, address: str) -> None:
         if (plug := self._by_address.pop(address, None)) is not None:
             others = self._by_container[plug.container_id]
             del others[plug.network_id]

@@ -81,6 +81,7 @@ class Router:
 
     def repair(self, views: Views) -> None:
         """Put back what somebody else has changed; costs three system calls when nobody has."""
+        self.space.retired.sweep()
         if not self._is_in_step:
             return  # who was told of the failure compares again
         if self._tables.may_differ():

@@ -11,7 +11,7 @@ from pyswarm.proto.model.network_views import NetworkSettings
 from pyswarm.worker.network import namespaces, rtnetlink
 from pyswarm.worker.network.data_path import NAME_SERVER
 from pyswarm.worker.network.overlay.layout import VOID, host_length, with_twin
-from pyswarm.worker.network.rtnetlink import EXISTS, GONE, LOOPBACK_INDEX, Door, Route
+from pyswarm.worker.network.rtnetlink import EXISTS, GONE, LOOPBACK_INDEX, Door, Retired, Route
 
 log = get_logger(__name__)
 
@@ -62,6 +62,7 @@ class Space:
     def __init__(self, path: Path) -> None:
         self.path = path
         self.door = namespaces.furnish(path, Door)
+        self.retired = Retired(self.door)
         self.namespace = namespaces.Held(path)
         self.has_ipv6 = self.namespace.run((_SETTINGS / "ipv6").exists)
 
@@ -96,6 +97,7 @@ class Space:
 
     def remove(self) -> None:
         """Remove the links first: the namespace itself lives for as long as anybody has a socket in it."""
+        self.retired.sweep()
         links = [link.name for link in self.door.links() if link.ifindex != LOOPBACK_INDEX and link.kind]
         self.door.ask([rtnetlink.del_link(name) for name in links], accept=GONE)
         namespaces.remove(self.path)

@@ -31,6 +31,7 @@ from pyswarm.worker.network.rtnetlink.neighbours import (
     put_fdb_entry,
     put_neighbour,
 )
+from pyswarm.worker.network.rtnetlink.retired import Retired
 from pyswarm.worker.network.rtnetlink.routing import (
     BLACKHOLE,
     KERNEL_PROTOCOL,
@@ -65,6 +66,7 @@ __all__ = [
     "Link",
     "Neighbour",
     "Request",
+    "Retired",
     "Route",
     "Rule",
     "Vxlan",

@@ -9,7 +9,7 @@ from pyswarm.worker.network.rtnetlink import wire
 from pyswarm.worker.network.rtnetlink.wire import NEW, Request
 
 _NEWLINK, _DELLINK, _GETLINK = 16, 17, 18
-_ADDRESS, _NAME, _MTU, _MASTER, _STATE, _INFO, _ALIAS, _NAMESPACE = 1, 3, 4, 10, 16, 18, 20, 28
+_ADDRESS, _NAME, _MTU, _MASTER, _STATE, _INFO, _ALIAS, _GROUP, _NAMESPACE = 1, 3, 4, 10, 16, 18, 20, 27, 28
 _STATE_UP = 6
 _INFO_KIND, _INFO_DATA, _INFO_PORT_KIND, _INFO_PORT_DATA, _VETH_PEER = 1, 2, 4, 5, 1
 _PORT_SENDS_BACK, _PORT_ISOLATED = 4, 33
@@ -21,6 +21,10 @@ LOOPBACK_INDEX = 1
 
 ALIAS_BYTES = 255
 """The longest alias that a link can have."""
+
+_RETIRED_PREFIX = "psw-"
+_RETIRED_GROUP = 0x70737700
+"""Of links that wait for their removal (retired.py). The bytes spell "psw"."""
 
 _LINK = struct.Struct("=BxHiII")
 
@@ -120,6 +124,23 @@ def port_isolated(name: str, *, is_isolated: bool = True) -> Request:
 
 def del_link(name: str) -> Request:
     return _DELLINK, 0, _link(name)
+
+
+def retire_link(index: int) -> list[Request]:
+    """Put a link down and among the retired ones, and then rename it: before Linux 6.2 one that is up cannot be."""
+    down = _LINK.pack(socket.AF_UNSPEC, 0, index, 0, _UP) + wire.number(_GROUP, _RETIRED_GROUP)
+    return [(_NEWLINK, 0, down), (_NEWLINK, 0, _link(f"{_RETIRED_PREFIX}{index}", index=index))]
+
+
+def del_retired_links() -> Request:
+    return _DELLINK, 0, _link() + wire.number(_GROUP, _RETIRED_GROUP)
+
+
+def is_of_retired_link(kind: int, body: bytes) -> bool:
+    """Whether a message of the kernel is about a link that was retired. It may be cut off behind the link's name."""
+    if kind not in (_NEWLINK, _DELLINK):
+        return False
+    return wire.read_text(attributes(body[_LINK.size :]).get(_NAME)).startswith(_RETIRED_PREFIX)
 
 
 def get_link(name: str = "") -> Request:

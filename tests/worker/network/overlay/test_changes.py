@@ -52,6 +52,7 @@ def test_nothing_is_set_up_without_a_network_and_no_port_is_open_without_a_peer(
     assert NAME_SERVER in (addresses := node.router.ip("address"))
     assert "10.0.0.1" not in addresses
     nodes.run(node.overlay.unplug(CLIENT.container_id))
+    nodes.run(node.overlay.repair())
     assert "veth" not in node.router.ip("-d", "link")
 
 

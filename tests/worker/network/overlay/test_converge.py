@@ -12,7 +12,7 @@ from lib.overlay_nodes import PATIENCE_SECONDS, Box, Node, Nodes, caller_seen, e
 from msgspec.structs import replace
 
 from pyswarm.proto.model.network_views import NetworkNews
-from pyswarm.worker.network import namespaces
+from pyswarm.worker.network import namespaces, rtnetlink
 from pyswarm.worker.network.nft import PacketFilter
 from pyswarm.worker.network.overlay import overlay, rules
 from pyswarm.worker.network.rtnetlink import Door, Request, Watch
@@ -200,3 +200,27 @@ def test_a_node_that_leaves_has_nothing_left_although_the_name_server_still_has_
     assert "eth0" not in client.ip("link")
     assert len(node.machine.run(Path("/proc/thread-self/net/udp").read_text).splitlines()) == 1
     nodes.run(node.overlay.remove_everything())
+
+
+def test_a_container_that_leaves_waits_for_no_removal_and_its_address_is_free_at_once(
+    broken: tuple[Nodes, Box, Box], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    nodes, client, _ = broken
+    node, told = nodes[1], endpoint("10.0.0.9", 1)
+    first = nodes.plug(told)
+    with monkeypatch.context() as patched:
+        patched.delattr(rtnetlink, "del_link")
+        nodes.run(node.overlay.unplug(told.container_id))
+        with pytest.raises(ConnectionRefusedError):
+            client.call(told.address, port_of(first.listen(told.address)))
+        second = nodes.plug(told, nodes.box("second"))
+        assert caller_seen(client, second, told.address) == CLIENT.address
+        nodes.run(node.overlay.unplug("second"))
+    assert caller_seen(client, nodes.plug(told, second), told.address) == CLIENT.address, "the same one may come back"
+    node.router.ip("link", "show", "to0a000009")  # asked for a new link, the kernel catches up with its state
+    nodes.run(node.overlay.repair())
+    nodes.run(node.overlay.unplug("second"))
+    monkeypatch.delattr(Door, "routes")  # a link's removal is no reason to read everything back
+    for _ in range(2):
+        nodes.run(node.overlay.repair())
+    assert "eth0" not in first.ip("link") + second.ip("link")
