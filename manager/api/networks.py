@@ -5,7 +5,8 @@ on it, and has a say over its own containers alone.
 """
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from typing import Any, TypeVar
 
 from pyswarm.manager.allocator.users import is_used
@@ -62,7 +63,8 @@ class NetworksServicer(networks_pb2_grpc.NetworksServicer):
         seen, worker = self._store.view, _calling_worker()
 
         def look() -> tuple[list[Network], list[str], list[NetworkNews]]:
-            found = find_networks(seen, request.ids, _shown_to(seen, worker))
+            with _as_told_to(worker):
+                found = find_networks(seen, request.ids, _shown_to(seen, worker))
             used = [network.id for network in found if is_used(seen, network)]
             return found, used, [_view(seen, network) for network in found] if request.with_views else []
 
@@ -139,6 +141,21 @@ def _shown_to(seen: Snapshot, worker: str | None) -> Callable[[Network], bool]:
     return lambda network: network.spec.attachable or network.id in here
 
 
+@contextmanager
+def _as_told_to(worker: str | None) -> Iterator[None]:
+    """A worker is told the same of a network that it is not shown as of one that is not there."""
+    try:
+        yield
+    except NotFound as error:
+        if worker is None:
+            raise
+        raise NotFound(
+            f"{error.message}, or it is not manually attachable",
+            remedy="A worker sees only attachable networks and those of its own tasks: "
+            "`pyswarm network ls` on a manager lists all.",
+        ) from error
+
+
 def _view(seen: Snapshot, network: Network) -> NetworkNews:
     return NetworkNews(id=network.id) if network.spec.config_only else whole_news(seen, network)
 
@@ -151,7 +168,8 @@ def _network_and_task(seen: Snapshot, network: str, container_id: str, worker: s
             f"no such container{'' if worker is None else ' on this node'}: {container_id}",
             remedy="Name the container of a task: `pyswarm container ls` lists those of a node.",
         )
-    return one_network(seen, network, _shown_to(seen, worker)), task
+    with _as_told_to(worker):
+        return one_network(seen, network, _shown_to(seen, worker)), task
 
 
 def _refuse_built_in(name: str, done: str) -> None:
