@@ -19,10 +19,13 @@ from pyswarm.proto.unlock_key import parse_unlock_key
 CLOCK = FakeClock(1_700_000_000.0)
 
 
-async def a_backup(directory: Path) -> tuple[dict[str, Any], str]:
-    """Return the options that restore a backup of an autolocked cluster, and its unlock key."""
+async def a_backup(directory: Path, **born_with: Any) -> tuple[dict[str, Any], str]:
+    """Return the options that restore a backup of an autolocked cluster, and its unlock key.
+
+    Further keywords are options of its `init`.
+    """
     paths = NodePaths(directory / "first")
-    made = bootstrap(paths, {"advertise_addr": "10.0.0.1", "autolock": True}, CLOCK, SeededEntropy(1))
+    made = bootstrap(paths, {"advertise_addr": "10.0.0.1", "autolock": True, **born_with}, CLOCK, SeededEntropy(1))
     key = parse_unlock_key(made["unlock_key"])
     store = Store()
     objects = read_initial_objects(initial_objects_file(paths), unlock_key=key)

@@ -10,6 +10,7 @@ from pyswarm.manager.member.recover import recover
 from pyswarm.manager.member.restore import restore
 from pyswarm.manager.raft.disk.recovery import read_all
 from pyswarm.manager.sealing.keys import open_sealer
+from pyswarm.manager.store.formats import FORMAT
 from pyswarm.manager.store.store import Store
 from pyswarm.proto.entropy import SeededEntropy
 from pyswarm.proto.errors import VersionTooOld
@@ -17,25 +18,43 @@ from pyswarm.proto.paths import NodePaths
 from pyswarm.proto.unlock_key import parse_unlock_key
 
 
+def stored(paths: NodePaths, unlock_key: str) -> Store:
+    store = Store()
+    sealer = open_sealer(paths.manager / "sealing", unlock_keys=[parse_unlock_key(unlock_key)])
+    read_all(paths.manager / "raft", sealer=sealer, machine=store)
+    return store
+
+
+def force_new_cluster(paths: NodePaths, node_id: str, unlock_key: str) -> None:
+    paths.node_file.write_text(json.dumps({"node_id": node_id, "role": "manager", "advertise_addr": "10.0.0.9"}))
+    recover(paths, {"raft_id": "r2", "unlock_keys": [unlock_key]}, CLOCK, SeededEntropy(4))
+
+
 async def test_who_has_seen_more_than_was_kept_is_told_to_begin_anew(tmp_path: Path):
     """What the new cluster does gets other versions than what the old one did and nobody kept."""
     options, unlock_key = await a_backup(tmp_path)
     paths = NodePaths(tmp_path / "second")
-
-    def begun() -> Store:
-        store = Store()
-        sealer = open_sealer(paths.manager / "sealing", unlock_keys=[parse_unlock_key(unlock_key)])
-        read_all(paths.manager / "raft", sealer=sealer, machine=store)
-        return store
-
     made = restore(paths, options, CLOCK, SeededEntropy(3))
-    restored = begun()
+    restored = stored(paths, unlock_key)
     with pytest.raises(VersionTooOld):
         restored.watch_after(1_000_000)
 
-    paths.node_file.write_text(
-        json.dumps({"node_id": made["node_id"], "role": "manager", "advertise_addr": "10.0.0.9"})
-    )
-    recover(paths, {"raft_id": "r2", "unlock_keys": [unlock_key]}, CLOCK, SeededEntropy(4))
+    force_new_cluster(paths, made["node_id"], unlock_key)
     with pytest.raises(VersionTooOld):
-        begun().watch_after(restored.view.version + 1_000_000)
+        stored(paths, unlock_key).watch_after(restored.view.version + 1_000_000)
+
+
+async def test_pools_and_data_path_port_outlast_a_restore_and_a_forced_new_cluster(tmp_path: Path):
+    born_with = {"default_addr_pools": ["172.30.0.0/16"], "subnet_size": 24, "data_path_port": 7789}
+    options, unlock_key = await a_backup(tmp_path, **born_with)
+    paths = NodePaths(tmp_path / "second")
+
+    def settled() -> tuple[object, ...]:
+        cluster = stored(paths, unlock_key).view.cluster
+        assert cluster is not None
+        return cluster.spec.default_address_pools, cluster.spec.subnet_size, cluster.spec.data_path_port, cluster.format
+
+    made = restore(paths, options, CLOCK, SeededEntropy(3))
+    assert settled() == (("172.30.0.0/16",), 24, 7789, FORMAT)
+    force_new_cluster(paths, made["node_id"], unlock_key)
+    assert settled() == (("172.30.0.0/16",), 24, 7789, FORMAT)
