@@ -207,10 +207,12 @@ class ControlClient:
         secrets: Sequence[SecretSpec] = (),
         configs: Sequence[ConfigSpec] = (),
         networks: Sequence[NetworkSpec] = (),
+        leaves_networks: bool = False,
         prune: bool,
     ) -> tuple[list[StackChange], Sequence[str]]:
         """Return what was changed, and what the managers warn of."""
         request = _apply_request(name, services, secrets, configs, networks, prune)
+        request.leaves_networks = leaves_networks
         answer = await self._stub.ApplyStack(request, timeout=CALL_TIMEOUT_SECONDS)
         return [StackChange(c.id, c.name, c.action, c.kind) for c in answer.changes], tuple(answer.warnings)
 
@@ -222,10 +224,12 @@ class ControlClient:
         secrets: Sequence[SecretSpec] = (),
         configs: Sequence[ConfigSpec] = (),
         networks: Sequence[NetworkSpec] = (),
+        leaves_networks: bool = False,
         prune: bool,
     ) -> pb.StackPlan:
         """Return what `apply_stack` would do."""
         request = _apply_request(name, services, secrets, configs, networks, prune)
+        request.leaves_networks = leaves_networks
         told: pb.StackPlan = await self._stub.PlanStack(request, timeout=CALL_TIMEOUT_SECONDS)
         return told
 

@@ -34,7 +34,7 @@ from pyswarm.cli.commands.stack_files import (
     tell_changes,
     texts_of,
 )
-from pyswarm.cli.commands.stack_networks import fitted_to_cluster
+from pyswarm.cli.commands.stack_networks import fitted_to_cluster, leaves_networks
 from pyswarm.cli.commands.stack_plan import plan, rollback
 from pyswarm.cli.commands.task_list import TASK_FILTERS, echo_tasks
 from pyswarm.cli.flags.unsupported import registry_auth_option
@@ -191,14 +191,20 @@ async def _deploy(
 ) -> None:
     secrets, configs = payloads_of(parsed, files)
     async with connect(settings) as client:
-        parsed = await fitted_to_cluster(client, parsed)
         rows = await client.services(stack=name)
+        parsed = await fitted_to_cluster(client, parsed, rows)
         services = await pin_images(settings, parsed.services, before=images_of(rows), when=when)
         warn_of(await unmet_needs(client, services))
         before = {row.service.spec.name: row.service.id for row in rows}
         known = {} if detach else {n: await goal_before(client, i, n) for n, i in before.items()}
         changes, warnings = await client.apply_stack(
-            name, services, secrets=secrets, configs=configs, networks=parsed.networks, prune=prune
+            name,
+            services,
+            secrets=secrets,
+            configs=configs,
+            networks=parsed.networks,
+            leaves_networks=leaves_networks(services, rows),
+            prune=prune,
         )
         warn_of(warnings)
         tell_changes(changes)

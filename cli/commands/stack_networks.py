@@ -1,4 +1,11 @@
-"""Fit what a stack file says of networks to the cluster, before it is deployed or planned."""
+"""Fit what a stack file says of networks to the cluster, before it is deployed or planned.
+
+A file that says nothing of networks ran before there were any, and on every node. What it only implies is left out
+where that would keep its tasks from a node.
+"""
+
+from asyncio import sleep
+from collections.abc import Collection, Sequence
 
 from msgspec.structs import replace
 
@@ -6,16 +13,27 @@ from pyswarm.cli.client.control import ControlClient
 from pyswarm.cli.client.networks import NetworksClient
 from pyswarm.cli.commands.shared import say
 from pyswarm.cli.flags.networks import is_short_id
+from pyswarm.cli.records import ServiceRow
 from pyswarm.proto.codec.stack_file import StackFile
 from pyswarm.proto.errors import FailedPrecondition, NotFound
+from pyswarm.proto.model.networks import BUILT_IN
+from pyswarm.proto.model.objects import Node
+from pyswarm.proto.model.spec import ServiceSpec
+from pyswarm.proto.model.states import NodeState
 
+LOOKS_MAX = 25
+_LOOK_SECONDS = 0.2
+"""Together, how long a node may take from joining to its first session, in which it says what it carries."""
+
+_NODES_NAMED = 5
 _UPGRADING = "not all managers run a version with networks yet"
 
 
-async def fitted_to_cluster(client: ControlClient, parsed: StackFile) -> StackFile:
-    """Return the stack as this cluster can have it: while managers are upgraded, without networks that it only implies.
+async def fitted_to_cluster(client: ControlClient, parsed: StackFile, rows: Sequence[ServiceRow]) -> StackFile:
+    """Return the stack as this cluster can have it; `rows` are its services as they are.
 
-    Raises FailedPrecondition when it names networks then, NotFound for an external network that is not there.
+    Raises FailedPrecondition when it names networks while managers are upgraded, NotFound for an external network that
+    is not there.
     """
     stored = await NetworksClient.beside(client).networks()
     if stored.awaits_upgrade:
@@ -25,9 +43,12 @@ async def fitted_to_cluster(client: ControlClient, parsed: StackFile) -> StackFi
                 remedy="Upgrade the other managers first: `pyswarm node ls` shows their versions.",
             )
         say(f"Warning: {_UPGRADING}: the services get none, and do not find each other by name until the next deploy")
-        apart = tuple(replace(s, task_template=replace(s.task_template, networks=())) for s in parsed.services)
-        return replace(parsed, services=apart, networks=())
-    there = {spec.name.casefold() for spec in (*parsed.networks, *(network.spec for network in stored.networks))}
+        return _without_networks(parsed, {spec.name for spec in parsed.services})
+    made = {network.spec.name.casefold() for network in stored.networks}
+    own = {spec.name.casefold() for spec in parsed.networks}
+    if parsed.implies_networks and made.isdisjoint(own):
+        return _fitted_to_nodes(parsed, await _nodes_without_overlay(client), rows)
+    there = made | own
     missing = [
         (name, place)
         for name, place in parsed.external_networks.items()
@@ -41,3 +62,69 @@ async def fitted_to_cluster(client: ControlClient, parsed: StackFile) -> StackFi
             remedy=f"Create it first: `pyswarm network create {missing[0][0]}`.",
         )
     return parsed
+
+
+def leaves_networks(services: Sequence[ServiceSpec], rows: Sequence[ServiceRow]) -> bool:
+    """Return whether a service that has networks is to have none."""
+    having = _having_networks(rows)
+    return any(spec.name.casefold() in having and not spec.task_template.networks for spec in services)
+
+
+async def _nodes_without_overlay(client: ControlClient) -> list[Node]:
+    """Return those that are not down. One that has only just joined is given time to say what it carries."""
+    looks = 1
+    while True:
+        lacking = [node for node in await client.nodes() if node.status.state is not NodeState.DOWN and _lack_of(node)]
+        if looks == LOOKS_MAX or not any(map(_is_unheard, lacking)):
+            return lacking
+        looks += 1
+        await sleep(_LOOK_SECONDS)
+
+
+def _is_unheard(node: Node) -> bool:
+    return node.description.data_path is None and node.status.state is NodeState.UNKNOWN
+
+
+def _lack_of(node: Node) -> str:
+    """Return why a node carries no overlay network, "" if it does."""
+    host, path = node.description.hostname or node.id, node.description.data_path
+    if path is None:
+        return f"{host} has not been heard yet" if _is_unheard(node) else f"{host} runs a version without networks"
+    return "" if path.has_overlay else f"{host}: {path.lacks or 'no overlay networks'}"
+
+
+def _fitted_to_nodes(parsed: StackFile, lacking: Sequence[Node], rows: Sequence[ServiceRow]) -> StackFile:
+    if not lacking:
+        return parsed
+    placed = [spec for spec in parsed.services if spec.task_template.networks]
+    apart = {spec.name for spec in placed if spec.task_template.networks[0].network_name not in BUILT_IN}
+    if apart:
+        say(
+            f"Warning: network {parsed.networks[0].name} is left out, so the services do not find each other by name: "
+            f"{_lacks_of(lacking)}. Upgrade, mend or remove such nodes and deploy again; with "
+            "`networks: {default: {}}` in the file the stack has the network, and runs on the other nodes alone."
+        )
+    # `host` and `none` ask for no tunnel, only for an agent that knows them.
+    old, having = [node for node in lacking if node.description.data_path is None], _having_networks(rows)
+    if old and (modes := [s.name for s in placed if s.name not in apart and s.name.casefold() not in having]):
+        say(f"Warning: network_mode is ignored for {', '.join(modes)}: {_lacks_of(old)}. Upgrade, and deploy again.")
+        apart.update(modes)
+    return _without_networks(parsed, apart)
+
+
+def _lacks_of(nodes: Sequence[Node]) -> str:
+    more = f"; and {len(nodes) - _NODES_NAMED} more" if len(nodes) > _NODES_NAMED else ""
+    return "; ".join(map(_lack_of, nodes[:_NODES_NAMED])) + more
+
+
+def _having_networks(rows: Sequence[ServiceRow]) -> set[str]:
+    return {row.service.spec.name.casefold() for row in rows if row.service.spec.task_template.networks}
+
+
+def _without_networks(parsed: StackFile, names: Collection[str]) -> StackFile:
+    """Return the stack without networks of its own, and these of its services on none."""
+    services = tuple(
+        replace(spec, task_template=replace(spec.task_template, networks=())) if spec.name in names else spec
+        for spec in parsed.services
+    )
+    return replace(parsed, services=services, networks=())

@@ -21,7 +21,7 @@ from pyswarm.cli.commands.stack_files import (
     read_stack,
     tell_changes,
 )
-from pyswarm.cli.commands.stack_networks import fitted_to_cluster
+from pyswarm.cli.commands.stack_networks import fitted_to_cluster, leaves_networks
 from pyswarm.cli.noun import Command
 from pyswarm.cli.progress.convergence import Goal
 from pyswarm.cli.progress.follow import goal_before
@@ -54,11 +54,17 @@ def plan(
 
     async def ask() -> pb.StackPlan:
         async with connect(settings) as client:
-            fitted = await fitted_to_cluster(client, parsed)
-            before = images_of(await client.services(stack=name))
-            services = await pin_images(settings, fitted.services, before=before, when=resolve_image)
+            rows = await client.services(stack=name)
+            fitted = await fitted_to_cluster(client, parsed, rows)
+            services = await pin_images(settings, fitted.services, before=images_of(rows), when=resolve_image)
             planned = await client.plan_stack(
-                name, services, secrets=secrets, configs=configs, networks=fitted.networks, prune=prune
+                name,
+                services,
+                secrets=secrets,
+                configs=configs,
+                networks=fitted.networks,
+                leaves_networks=leaves_networks(services, rows),
+                prune=prune,
             )
             planned.warnings.extend(await unmet_needs(client, services))
             return planned

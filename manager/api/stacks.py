@@ -66,6 +66,7 @@ class StackMethods:
             specs,
             payloads=payloads,
             networks=networks,
+            leaves_networks=request.leaves_networks,
             prune=request.prune,
             new_id=self._entropy.new_id,
         )

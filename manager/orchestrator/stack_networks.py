@@ -13,9 +13,10 @@ from pyswarm.manager.orchestrator.networks import NetworkStep, configured, diffe
 from pyswarm.manager.orchestrator.slots import NewId
 from pyswarm.manager.store.kinds import name_key
 from pyswarm.manager.store.snapshot import Snapshot
-from pyswarm.proto.errors import InvalidArgument
+from pyswarm.proto.errors import FailedPrecondition, InvalidArgument
 from pyswarm.proto.model.networks import NetworkSpec
 from pyswarm.proto.model.objects import STACK_LABEL, Attachment, Network, Service
+from pyswarm.proto.model.spec import ServiceSpec
 
 
 def networks_of_stack(seen: Snapshot, stack: str) -> list[Network]:
@@ -34,6 +35,16 @@ def apply_networks(seen: Snapshot, stack: str, wishes: Sequence[NetworkSpec], *,
     there = {key: network for key in specs if (network := seen.named(Network, key)) is not None}
     made = iter(new_networks(seen, [spec for key, spec in specs.items() if key not in there], new_id=new_id))
     return [_unchanged(seen, there[key], spec) if key in there else next(made) for key, spec in specs.items()]
+
+
+def check_none_leaves(seen: Snapshot, stack: str, wishes: Sequence[ServiceSpec]) -> None:
+    """Raise FailedPrecondition for a service that would lose its networks: a client that knows none sends none."""
+    present = (seen.service_by_name(wish.name) for wish in wishes if not wish.task_template.networks)
+    if losing := [s.spec.name for s in present if s and s.stack == stack and s.spec.task_template.networks]:
+        raise FailedPrecondition(
+            f"this deploy would take {listed('service', losing)} off all networks, and does not say that it means to",
+            remedy="Upgrade the command line: one from before networks cannot deploy a stack that has them.",
+        )
 
 
 def drop_networks(seen: Snapshot, networks: Iterable[Network]) -> list[NetworkStep]:

@@ -23,7 +23,12 @@ from pyswarm.manager.orchestrator.secrets import (
 )
 from pyswarm.manager.orchestrator.services import changed_service, check_fixed, new_service, removed_service
 from pyswarm.manager.orchestrator.slots import NewId
-from pyswarm.manager.orchestrator.stack_networks import apply_networks, drop_networks, networks_of_stack
+from pyswarm.manager.orchestrator.stack_networks import (
+    apply_networks,
+    check_none_leaves,
+    drop_networks,
+    networks_of_stack,
+)
 from pyswarm.manager.orchestrator.update import revision_for
 from pyswarm.manager.store.changes import Change, Create, Delete, Plan, Update
 from pyswarm.manager.store.formats import SINCE
@@ -57,13 +62,15 @@ def apply_stack(
     *,
     payloads: Sequence[SecretSpec | ConfigSpec] = (),
     networks: Sequence[NetworkSpec] = (),
+    leaves_networks: bool = True,
     prune: bool,
     new_id: NewId,
 ) -> StackDecision:
     """Create, update and (with `prune`) remove services so that the stack is what `specs` say.
 
     `payloads` are the stack's secrets and configs: they and its `networks` are created with the services, or nothing
-    is. With `prune` those of its networks go as well that it names no more.
+    is. With `prune` those of its networks go as well that it names no more. Unless it `leaves_networks`, no service may
+    lose all that it has.
 
     Raises AlreadyExists when a name belongs to a service outside the stack, and whatever creating or updating raises.
     """
@@ -72,6 +79,8 @@ def apply_stack(
     if seen.cluster is not None and seen.cluster.format < SINCE["ServiceSpec.depends_on"]:
         # Managers of an older version, which are still there, start all at once.
         specs = [replace(spec, depends_on=()) for spec in specs]
+    if not leaves_networks:
+        check_none_leaves(seen, name, specs)
     wanted = {spec.name.casefold() for spec in specs}
     gone = [s for s in seen.services() if s.stack == name and s.spec.name.casefold() not in wanted] if prune else []
     changes, outcome, ahead = _applied(seen, name, specs, payloads, networks, gone=gone, new_id=new_id)

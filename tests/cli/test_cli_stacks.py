@@ -5,7 +5,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from lib.builders import a_node, a_service, a_task
+from lib.builders import a_node, a_service, a_task, with_overlay
 from lib.live_manager import live_manager
 
 from pyswarm.proto.model.objects import STACK_LABEL
@@ -32,7 +32,7 @@ def file(tmp_path: Path) -> Path:
 
 
 def test_deploy_follows_every_service(pyswarm: Any, control: Any, file: Path) -> None:
-    control.add(a_node("n1"))
+    control.add(with_overlay(a_node("n1")))
 
     def run(name: str) -> Any:
         return lambda c: c.add(a_task(f"t-{name}", service=f"service-{name}", node="n1", state=TaskState.RUNNING))

@@ -156,6 +156,19 @@ async def test_a_worker_finds_an_attachable_network_that_it_has_no_task_on(manag
     assert allowed == ["ListNetworks", "ConnectContainer", "DisconnectContainer"]
 
 
+async def test_a_worker_is_told_why_it_may_not_find_a_network_but_not_whether_it_is_there(manager: Manager):
+    await manager.create("closed")
+    (task,) = await manager.run("web", constraints=("node.id==n1",))
+    for name in ("closed", "missing"):
+        with pytest.raises(NotFound, match=f"{name}, or it is not manually attachable"):
+            await manager.listed(worker("n1"), ids=[name])
+        set_caller(worker("n1"))
+        with pytest.raises(NotFound, match=f"{name}, or it is not manually attachable"):
+            await manager.networks.ConnectContainer(
+                pb.ConnectContainerRequest(network=name, container_id=task.id), None
+            )
+
+
 def _admits_workers(method: str) -> bool:
     return rule_of(f"/pyswarm.v1.Networks/{method}").admits(worker("n1"))
 
@@ -207,6 +220,16 @@ async def test_a_plan_shows_a_stacks_networks_and_where_its_tasks_cannot_go(mana
     assert plan.services[0].tasks[0].why_not == "no suitable node (cannot encrypt (no WireGuard) on 2 nodes)"
     assert plan.warnings == ["network shop_default: these options are kept, and have no effect: colour"]
     assert not manager.store.view.count("network")
+
+
+async def test_a_deploy_by_a_client_that_knows_no_networks_takes_none_away(manager: Manager):
+    await manager.control.ApplyStack(a_stack(), None)
+    bare = a_stack()
+    del bare.networks[:], bare.services[0].task_template.networks[:]
+    with pytest.raises(FailedPrecondition, match="service shop_web off all networks"):
+        await manager.control.ApplyStack(bare, None)
+    bare.leaves_networks = True
+    assert [change.action for change in (await manager.control.ApplyStack(bare, None)).changes] == ["updated"]
 
 
 async def test_who_watches_a_stack_hears_of_its_networks_alone(manager: Manager):

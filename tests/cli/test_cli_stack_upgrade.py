@@ -1,0 +1,88 @@
+"""A stack file from before networks, deployed while not every node carries them."""
+
+from typing import Any
+
+import pytest
+from lib.builders import a_network, a_node, a_service, with_overlay
+from lib.fake_control import FakeControl
+
+from pyswarm.cli.commands import stack_networks
+from pyswarm.proto.model.objects import STACK_LABEL, Node
+from pyswarm.proto.model.states import NodeState
+from pyswarm.proto.v1 import control_pb2 as pb
+
+FILE = "services: {web: {image: web:1}, dns: {image: dns:1, network_mode: host}}\n"
+NEW = with_overlay(a_node("n1", hostname="new"))
+OLD = a_node("n2", hostname="old")
+BARE = with_overlay(a_node("n3", hostname="bare"), 3, has_overlay=False, lacks="no vxlan")
+WHOLE = (["s_default"], [["s_default"], ["host"]])
+
+
+def deployed(pyswarm: Any, control: FakeControl, *nodes: Node, text: str = FILE) -> tuple[Any, str]:
+    """Return the networks that the managers were asked for with those of each service, and the warnings."""
+    for node in nodes:
+        control.add(node)
+    said = pyswarm.run("stack", "deploy", "-d", "--resolve-image", "never", "-c", "-", "s", input=text)
+    assert said.status == 0, said.err
+    asked = control.asked(pb.ApplyStackRequest)
+    of_services = [[each.network_name for each in spec.task_template.networks] for spec in asked.services]
+    return ([spec.name for spec in asked.networks], of_services), said.err
+
+
+def test_with_an_agent_of_the_release_a_stack_is_deployed_as_the_release_did(
+    pyswarm: Any, control: FakeControl
+) -> None:
+    networks, warned = deployed(pyswarm, control, NEW, OLD)
+    assert networks == ([], [[], []])
+    assert "network s_default is left out" in warned
+    assert "old runs a version without networks" in warned
+    assert "network_mode is ignored for s_dns" in warned
+
+
+def test_a_kernel_without_tunnels_costs_the_default_network_alone(pyswarm: Any, control: FakeControl) -> None:
+    networks, warned = deployed(pyswarm, control, NEW, BARE)
+    assert (networks, "bare: no vxlan" in warned, "network_mode" in warned) == (([], [[], ["host"]]), True, False)
+
+
+def test_a_node_that_is_down_keeps_no_stack_from_its_network(pyswarm: Any, control: FakeControl) -> None:
+    assert deployed(pyswarm, control, NEW, a_node("n2", state=NodeState.DOWN)) == (WHOLE, "")
+
+
+def test_a_stack_keeps_the_default_network_that_it_has(pyswarm: Any, control: FakeControl) -> None:
+    control.networks["s_default"] = a_network("s_default")
+    assert deployed(pyswarm, control, NEW, OLD) == (WHOLE, "")
+
+
+def test_a_service_keeps_the_mode_that_it_has(pyswarm: Any, control: FakeControl) -> None:
+    control.add(a_service("s_dns", labels={STACK_LABEL: "s"}, networks=("host",)))
+    assert deployed(pyswarm, control, OLD)[0] == ([], [[], ["host"]])
+
+
+def test_networks_that_a_file_names_are_never_left_out(pyswarm: Any, control: FakeControl) -> None:
+    assert deployed(pyswarm, control, OLD, text=FILE + "networks: {default: {}}") == (WHOLE, "")
+
+
+def test_a_node_that_has_just_joined_is_heard_before_it_is_judged(
+    pyswarm: Any, control: FakeControl, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def meanwhile(_: float) -> None:
+        control.add(NEW)
+
+    monkeypatch.setattr(stack_networks, "sleep", meanwhile)
+    assert deployed(pyswarm, control, a_node("n1", state=NodeState.UNKNOWN)) == (WHOLE, "")
+
+
+def test_a_node_that_stays_unheard_is_not_waited_for_without_end(
+    pyswarm: Any, control: FakeControl, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(stack_networks, "LOOKS_MAX", 1)
+    networks, warned = deployed(pyswarm, control, a_node("n1", hostname="mute", state=NodeState.UNKNOWN))
+    assert (networks[0], "mute has not been heard yet" in warned) == ([], True)
+
+
+def test_managers_are_told_that_a_service_is_meant_to_leave_its_networks(pyswarm: Any, control: FakeControl) -> None:
+    deployed(pyswarm, control, NEW)
+    assert not control.asked(pb.ApplyStackRequest).leaves_networks, "managers of the release would refuse it"
+    control.add(a_service("s_db", labels={STACK_LABEL: "s"}, networks=("s_default",)))
+    deployed(pyswarm, control, text="services: {db: {image: db:1, network_mode: bridge}}")
+    assert control.asked(pb.ApplyStackRequest).leaves_networks
