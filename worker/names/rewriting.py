@@ -17,14 +17,11 @@ from typing import Final
 
 from pyswarm.proto.codec.name_servers import OWN_RESOLVER
 from pyswarm.worker.names.rules import TABLE
-from pyswarm.worker.network import netlink
+from pyswarm.worker.network import nftnetlink
 from pyswarm.worker.network.data_path import NAME_SERVER
-from pyswarm.worker.network.netlink import attribute, nested
+from pyswarm.worker.network.netlink import attribute, nested, text
+from pyswarm.worker.network.nftnetlink import APPEND, CREATE, DELETE_TABLE, GET_TABLE, NEW_CHAIN, NEW_RULE, NEW_TABLE
 
-_BEGIN, _END, _NFTABLES = 16, 17, 10
-_NEW_TABLE, _GET_TABLE, _DELETE_TABLE, _NEW_CHAIN, _NEW_RULE = 0, 1, 2, 3, 6
-_CREATE, _APPEND = 0x400, 0x800
-_IPV4 = bytes([2, 0, 0, 0])
 _PREROUTING, _INPUT, _OUTPUT, _RAW = 0, 1, 3, -300
 _REGISTER, _EQUAL, _UNEQUAL, _PROTOCOL_KEY = 1, 0, 1, 16
 _IP_HEADER, _TRANSPORT_HEADER = 1, 2
@@ -44,7 +41,7 @@ def installation(address: IPv4Address, *, is_replacing: bool) -> bytes:
 @cache
 def inquiry() -> bytes:
     """Return what the kernel refuses when there is no such table."""
-    return _message(_GET_TABLE, 0, _text(1, TABLE))
+    return _message(GET_TABLE, 0, text(1, TABLE))
 
 
 @cache
@@ -57,26 +54,21 @@ def _transaction(is_replacing: bool) -> bytes:
     questions = [to_resolver + _port_53(each, _DESTINATION_PORT_AT) + there for each in _UDP_AND_TCP]
     # Pieces of a datagram but the first have no ports.
     kinds = [_is_later_piece(), *(_port_53(each, _SOURCE_PORT_AT) for each in _UDP_AND_TCP)]
-    subsystem = bytes(2) + _NFTABLES.to_bytes(2)
-    return b"".join(
+    return nftnetlink.transaction(
         [
-            netlink.message(_BEGIN, netlink.REQUEST, 0, subsystem),
-            _message(_DELETE_TABLE, 0, _text(1, TABLE)) if is_replacing else b"",
-            _message(_NEW_TABLE, _CREATE, _text(1, TABLE)),
+            _message(DELETE_TABLE, 0, text(1, TABLE)) if is_replacing else b"",
+            _message(NEW_TABLE, CREATE, text(1, TABLE)),
             _chain("questions", "route", _OUTPUT, questions),
             _chain("answers", "filter", _INPUT, [from_server + kind + back for kind in kinds]),
             _chain("untracked", "filter", _PREROUTING, [from_server + notrack]),
-            netlink.message(_END, netlink.REQUEST, 0, subsystem),
         ]
     )
 
 
 def _chain(name: str, kind: str, hook: int, rules: list[bytes]) -> bytes:
-    table = _text(1, TABLE)
-    chain = _message(_NEW_CHAIN, _CREATE, table + _text(3, name) + nested(4, _numbers(hook, _RAW)) + _text(7, kind))
-    return chain + b"".join(
-        _message(_NEW_RULE, _CREATE | _APPEND, table + _text(2, name) + nested(4, r)) for r in rules
-    )
+    table = text(1, TABLE)
+    chain = _message(NEW_CHAIN, CREATE, table + text(3, name) + nested(4, _numbers(hook, _RAW)) + text(7, kind))
+    return chain + b"".join(_message(NEW_RULE, CREATE | APPEND, table + text(2, name) + nested(4, r)) for r in rules)
 
 
 def _port_53(protocol: bytes, at: int) -> bytes:
@@ -105,11 +97,11 @@ def _compare(how: int, value: bytes) -> bytes:
 
 
 def _step(name: str, *attributes: bytes) -> bytes:
-    return nested(1, _text(1, name), nested(2, *attributes))
+    return nested(1, text(1, name), nested(2, *attributes))
 
 
 def _message(kind: int, flags: int, attributes: bytes) -> bytes:
-    return netlink.message(_NFTABLES << 8 | kind, netlink.REQUEST | flags, 0, _IPV4 + attributes)
+    return nftnetlink.message(kind, "ip", attributes, flags=flags)
 
 
 def _numbers(*values: int, first: int = 1) -> bytes:
@@ -119,7 +111,3 @@ def _numbers(*values: int, first: int = 1) -> bytes:
 
 def _value(kind: int, value: bytes) -> bytes:
     return nested(kind, attribute(1, value))
-
-
-def _text(kind: int, value: str) -> bytes:
-    return attribute(kind, value.encode() + b"\0")

@@ -2,30 +2,26 @@
 
 import errno
 import os
-import socket
 from collections.abc import Sequence
 from contextlib import closing
 from ipaddress import IPv4Address
 from pathlib import Path
 
 from pyswarm.worker.names import rewriting, rules
-from pyswarm.worker.network import namespaces, netlink
+from pyswarm.worker.network import namespaces, netfilter
 from pyswarm.worker.network.nft import PacketFilter
-
-_NETFILTER = 12
-_ANSWER_BYTES = 64 * 1024
 
 
 def lead_questions(namespace: Path, address: str, redirects: Sequence[str], *, is_unchanged: bool) -> None:
     """Give a container its table. Where it `is_unchanged`, one that is there stays. Raises OSError, Internal."""
     with closing(namespaces.Held(namespace)) as held:
-        door = held.run(lambda: socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, _NETFILTER))
+        door = held.run(netfilter.new_socket)
     with door:
         # Asked first: after a removal, be it of an empty table, the kernel takes milliseconds to let go of the socket.
-        is_there = _refusal(door, rewriting.inquiry()) != errno.ENOENT
+        is_there = netfilter.refusal(door, rewriting.inquiry()) != errno.ENOENT
         if is_there and is_unchanged:
             return
-        if code := _refusal(door, rewriting.installation(IPv4Address(address), is_replacing=is_there)):
+        if code := netfilter.refusal(door, rewriting.installation(IPv4Address(address), is_replacing=is_there)):
             raise OSError(code, f"nftables refuses the rules for a container's names: {os.strerror(code)}")
     if redirects:
         run_in(namespace, rules.redirecting(IPv4Address(address), [IPv4Address(each) for each in redirects]))
@@ -37,13 +33,3 @@ def run_in(namespace: Path, script: str) -> None:
             packet_filter.run(script)
 
     namespaces.within(namespace, run)
-
-
-def _refusal(door: socket.socket, request: bytes) -> int:
-    """Return the errno with which the kernel refuses, or 0. It has done and said all when `send` returns."""
-    door.send(request)
-    try:
-        kind, _, body = next(netlink.messages(door.recv(_ANSWER_BYTES, socket.MSG_DONTWAIT)))
-    except BlockingIOError:
-        return 0
-    return netlink.refusal(body) if kind == netlink.ERROR else 0

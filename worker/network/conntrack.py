@@ -13,12 +13,11 @@ import socket
 import struct
 from collections.abc import Iterator
 
-from pyswarm.worker.network import netlink
+from pyswarm.worker.network import netfilter, netlink
 from pyswarm.worker.network.conversation import Conversation
 from pyswarm.worker.network.netlink import attribute, attributes, nested
 from pyswarm.worker.network.rtnetlink.wire import family_of, read_address
 
-_NETFILTER = 12
 _GET, _DELETE = 0x101, 0x102
 _ORIGINAL, _REPLY, _STATUS, _INFO, _MARK, _ID, _MARK_MASK, _FILTER, _STATUS_MASK = 1, 2, 3, 4, 8, 12, 21, 25, 26
 _INFO_TCP, _TCP_STATE = 1, 1
@@ -35,14 +34,13 @@ _NUMBERS = {"tcp": socket.IPPROTO_TCP, "udp": socket.IPPROTO_UDP, "sctp": socket
 _NAMES = {number: name for name, number in _NUMBERS.items()}
 
 _HEAD = struct.Struct("=BBH")
-_ANSWER_BYTES = 64 * 1024
 
 
 class Conntrack:
     """A netlink socket in the network namespace of the thread that made it; it stays there."""
 
     def __init__(self) -> None:
-        self._socket = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW | socket.SOCK_CLOEXEC, _NETFILTER)
+        self._socket = netfilter.new_socket()
         self._socket.bind((0, 0))
 
     def conversations(
@@ -66,24 +64,19 @@ class Conntrack:
     def forget(self, conversation: Conversation) -> None:
         """Have the next packet be dealt with as a first one. Does nothing when the conversation is over."""
         body = _HEAD.pack(family_of(conversation.address), 0, 0) + conversation.key
-        self._socket.send(netlink.message(_DELETE, netlink.REQUEST | netlink.ACK, 2, body))
-        for kind, _, answer in netlink.messages(self._socket.recv(_ANSWER_BYTES)):
-            if kind == netlink.ERROR:
-                _raise(netlink.refusal(answer), but=errno.ENOENT)
+        code = netfilter.refusal(self._socket, netlink.message(_DELETE, netlink.REQUEST, 2, body))
+        if code not in (0, errno.ENOENT):
+            raise OSError(code, f"conntrack: {os.strerror(code)}")
 
     def close(self) -> None:
         self._socket.close()
 
     def _dumped(self, family: int, wanted: bytes) -> Iterator[Conversation]:
-        self._socket.send(netlink.message(_GET, netlink.REQUEST | netlink.DUMP, 1, _HEAD.pack(family, 0, 0) + wanted))
-        while True:
-            for kind, _, body in netlink.messages(self._socket.recv(_ANSWER_BYTES)):
-                if kind in (netlink.DONE, netlink.ERROR):
-                    _raise(netlink.refusal(body))
-                    return
-                entry = attributes(body[_HEAD.size :])
-                if attributes(attributes(entry.get(_INFO, b"")).get(_INFO_TCP, b"")).get(_TCP_STATE) not in _TCP_OVER:
-                    yield _decode(entry)
+        request = netlink.message(_GET, netlink.REQUEST | netlink.DUMP, 1, _HEAD.pack(family, 0, 0) + wanted)
+        for body in netfilter.dumped(self._socket, request, of="conversations"):
+            entry = attributes(body[_HEAD.size :])
+            if attributes(attributes(entry.get(_INFO, b"")).get(_INFO_TCP, b"")).get(_TCP_STATE) not in _TCP_OVER:
+                yield _decode(entry)
 
 
 def _wanted(protocol: str, port: int) -> bytes:
@@ -115,8 +108,3 @@ def _decode(entry: dict[int, bytes]) -> Conversation:
 
 def _number(packed: bytes | None) -> int:
     return int.from_bytes(packed or b"", "big")
-
-
-def _raise(code: int, *, but: int = 0) -> None:
-    if code not in (0, but):
-        raise OSError(code, f"conntrack: {os.strerror(code)}")

@@ -34,6 +34,14 @@ def attribute(kind: int, value: bytes) -> bytes:
     return struct.pack("=HH", 4 + len(value), kind) + value + padding
 
 
+def text(kind: int, value: str) -> bytes:
+    return attribute(kind, value.encode() + b"\0")
+
+
+def read_text(value: bytes | None) -> str:
+    return (value or b"").rstrip(b"\0").decode(errors="replace")
+
+
 def nested(kind: int, *attributes: bytes) -> bytes:
     """Return an attribute that holds others."""
     return attribute(kind | _NESTED, b"".join(attributes))

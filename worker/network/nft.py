@@ -1,17 +1,12 @@
 """One door to the packet filter: scripts through libnftables, each one transaction. No process is started."""
 
 import ctypes
-import socket
+import os
 
 from pyswarm.proto.errors import FailedPrecondition, Internal
-from pyswarm.worker.network import netlink
-
-_NETFILTER = 12
-_GET_GENERATION = 10 << 8 | 16
-"""`NFT_MSG_GETGEN` of nftables (linux/netfilter/nf_tables.h)."""
+from pyswarm.worker.network import netfilter, netlink, nftnetlink
 
 _GENERATION_ID = 1
-_ANY_FAMILY = bytes(4)
 
 
 class PacketFilter:
@@ -35,7 +30,7 @@ class PacketFilter:
         self._context = self._lib.nft_ctx_new(0)
         self._lib.nft_ctx_buffer_error(self._context)
         self._lib.nft_ctx_buffer_output(self._context)
-        self._socket = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW | socket.SOCK_CLOEXEC, _NETFILTER)
+        self._socket = netfilter.new_socket()
 
     def run(self, script: str) -> str:
         """Run an nft script wholly or not at all and return its output. Raises Internal with nft's message."""
@@ -44,16 +39,24 @@ class PacketFilter:
         error: bytes = self._lib.nft_ctx_get_error_buffer(self._context) or b""
         if status != 0:
             raise Internal(f"nft refused the node's rules: {error.decode(errors='replace').strip()}")
-        return output.decode()
+        return output.decode(errors="replace")  # others' comments may be any bytes
+
+    def commit(self, transaction: bytes) -> None:
+        """Have a transaction of nftnetlink.py obeyed. Raises Internal."""
+        if code := netfilter.refusal(self._socket, transaction):
+            raise Internal(f"nftables refused a change of the node's rules: {os.strerror(code)}")
 
     def generation(self) -> int:
         """Return a number that becomes another one with each change of any rules, whoever makes it.
 
         Rules of `iptables-legacy` are none of these.
         """
-        self._socket.send(netlink.message(_GET_GENERATION, netlink.REQUEST, 1, _ANY_FAMILY))
-        ((_, _, answer),) = netlink.messages(self._socket.recv(4096))
-        return int.from_bytes(netlink.attributes(answer[len(_ANY_FAMILY) :])[_GENERATION_ID], "big")
+        self._socket.send(nftnetlink.message(nftnetlink.GET_GENERATION, ""))
+        ((kind, _, answer),) = netlink.messages(self._socket.recv(netfilter.ANSWER_BYTES))
+        if kind == netlink.ERROR:
+            code = netlink.refusal(answer)
+            raise OSError(code, f"nftables does not tell whether rules have changed: {os.strerror(code)}")
+        return int.from_bytes(nftnetlink.read(answer)[1][_GENERATION_ID], "big")
 
     def close(self) -> None:
         self._socket.close()

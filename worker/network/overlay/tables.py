@@ -8,13 +8,14 @@ from hashlib import sha256
 
 from pyswarm.proto.errors import Internal
 from pyswarm.proto.log import get_logger
-from pyswarm.worker.network import rtnetlink
+from pyswarm.worker.network import dumps, rtnetlink
 from pyswarm.worker.network.nft import PacketFilter
 from pyswarm.worker.network.overlay import elements, rules
 from pyswarm.worker.network.overlay.balancing import Balancing
 from pyswarm.worker.network.overlay.elements import Elements, Listing
 from pyswarm.worker.network.overlay.rules import TABLE
 from pyswarm.worker.network.overlay.space import Space
+from pyswarm.worker.network.scripts import Table
 from pyswarm.worker.network.views import Changes, Views
 
 log = get_logger(__name__)
@@ -24,7 +25,7 @@ class Tables:
     """Methods block, and are called by one thread."""
 
     def __init__(self, space: Space) -> None:
-        self._door = space.door
+        self._door, self._namespace = space.door, space.namespace
         self._filter = space.namespace.run(PacketFilter)
         self._families = ("ip", "ip6") if space.has_ipv6 else ("ip",)
         self._balancing = Balancing(Views(), {})
@@ -78,10 +79,10 @@ class Tables:
         return listed
 
     def _listed(self) -> dict[str, Listing]:
-        there = self._filter.run("list tables").splitlines()
-        heads = {family: f"table {family} {TABLE}" for family in self._families}
+        there = self._namespace.run(dumps.tables)
         return {
-            f: elements.read(self._filter.run(f"list {head}") if head in there else "") for f, head in heads.items()
+            table.family: elements.read(self._filter.run(f"list table {table}") if table in there else "")
+            for table in (Table(family, TABLE) for family in self._families)
         }
 
     def _digest(self, listed: dict[str, Listing]) -> str:

@@ -9,7 +9,6 @@ from types import TracebackType
 from typing import TypeVar
 
 from pyswarm.worker.network import netlink
-from pyswarm.worker.network.rtnetlink import wire
 from pyswarm.worker.network.rtnetlink.addresses import Address, decode_address, get_addresses
 from pyswarm.worker.network.rtnetlink.links import Link, decode_link, get_link
 from pyswarm.worker.network.rtnetlink.neighbours import (
@@ -175,5 +174,5 @@ class Door:
 
 def _error(request: str, body: bytes) -> OSError:
     code = netlink.refusal(body)
-    words = wire.read_text(netlink.attributes(body[_WORDS_AT:]).get(_WORDS))
+    words = netlink.read_text(netlink.attributes(body[_WORDS_AT:]).get(_WORDS))
     return OSError(code, f"rtnetlink request {request}: {os.strerror(code)}" + (f" ({words})" if words else ""))

@@ -4,7 +4,7 @@ import socket
 import struct
 from typing import NamedTuple
 
-from pyswarm.worker.network.netlink import attribute, attributes, nested
+from pyswarm.worker.network.netlink import attribute, attributes, nested, read_text, text
 from pyswarm.worker.network.rtnetlink import wire
 from pyswarm.worker.network.rtnetlink.wire import NEW, Request
 
@@ -54,7 +54,7 @@ class Link(NamedTuple):
 
 def new_bridge(name: str, address: str) -> Request:
     """Make a bridge, up, with a hardware address like `02:42:ac:1e:00:01`."""
-    info = nested(_INFO, wire.text(_INFO_KIND, "bridge"))
+    info = nested(_INFO, text(_INFO_KIND, "bridge"))
     return _NEWLINK, NEW, _link(name, up=True) + wire.hardware(_ADDRESS, address) + info
 
 
@@ -69,7 +69,7 @@ def new_veth(
     other = _link(peer) + wire.number(_NAMESPACE, peer_namespace) + both
     if peer_address:
         other += wire.hardware(_ADDRESS, peer_address)
-    info = wire.text(_INFO_KIND, "veth") + nested(_INFO_DATA, nested(_VETH_PEER, other))
+    info = text(_INFO_KIND, "veth") + nested(_INFO_DATA, nested(_VETH_PEER, other))
     own = _link(name, index=index, up=True) + wire.hardware(_ADDRESS, address) + both
     return _NEWLINK, NEW, own + nested(_INFO, info)
 
@@ -82,13 +82,13 @@ def new_vxlan(name: str, address: str, vxlan: Vxlan, *, namespace: int | None = 
         attribute(_VXLAN_LEARNING, bytes([vxlan.learns])),
         attribute(_VXLAN_PORT, struct.pack("!H", vxlan.port)),
     )
-    info = nested(_INFO, wire.text(_INFO_KIND, "vxlan"), nested(_INFO_DATA, *data))
+    info = nested(_INFO, text(_INFO_KIND, "vxlan"), nested(_INFO_DATA, *data))
     return _NEWLINK, NEW, _link(name) + wire.hardware(_ADDRESS, address) + _in(namespace) + info
 
 
 def new_link(name: str, kind: str, *, namespace: int | None = None) -> Request:
     """Make a device, down, of a kind that needs nothing but a name, here or in the namespace open at a descriptor."""
-    return _NEWLINK, NEW, _link(name) + _in(namespace) + nested(_INFO, wire.text(_INFO_KIND, kind))
+    return _NEWLINK, NEW, _link(name) + _in(namespace) + nested(_INFO, text(_INFO_KIND, kind))
 
 
 def link_up(index: int) -> Request:
@@ -140,7 +140,7 @@ def is_of_retired_link(kind: int, body: bytes) -> bool:
     """Whether a message of the kernel is about a link that was retired. It may be cut off behind the link's name."""
     if kind not in (_NEWLINK, _DELLINK):
         return False
-    return wire.read_text(attributes(body[_LINK.size :]).get(_NAME)).startswith(_RETIRED_PREFIX)
+    return read_text(attributes(body[_LINK.size :]).get(_NAME)).startswith(_RETIRED_PREFIX)
 
 
 def get_link(name: str = "") -> Request:
@@ -152,16 +152,16 @@ def decode_link(body: bytes) -> Link:
     _, _, index, flags, _ = _LINK.unpack_from(body)
     found = attributes(body[_LINK.size :])
     info = attributes(found.get(_INFO, b""))
-    kind = wire.read_text(info.get(_INFO_KIND))
+    kind = read_text(info.get(_INFO_KIND))
     return Link(
         ifindex=index,
-        name=wire.read_text(found[_NAME]),
+        name=read_text(found[_NAME]),
         kind=kind,
         hardware_address=found.get(_ADDRESS, b"").hex(":"),
         mtu=wire.read_number(found.get(_MTU)),
         is_up=bool(flags & _UP),
         carries=found[_STATE][0] == _STATE_UP,
-        alias=wire.read_text(found.get(_ALIAS)),
+        alias=read_text(found.get(_ALIAS)),
         vxlan=_decode_vxlan(attributes(info[_INFO_DATA])) if kind == "vxlan" else None,
     )
 
@@ -177,7 +177,7 @@ def _decode_vxlan(data: dict[int, bytes]) -> Vxlan:
 
 def _link(name: str = "", *, index: int = 0, up: bool = False) -> bytes:
     flags = _UP if up else 0
-    return _LINK.pack(socket.AF_UNSPEC, 0, index, flags, flags) + (wire.text(_NAME, name) if name else b"")
+    return _LINK.pack(socket.AF_UNSPEC, 0, index, flags, flags) + (text(_NAME, name) if name else b"")
 
 
 def _in(namespace: int | None) -> bytes:
@@ -185,5 +185,5 @@ def _in(namespace: int | None) -> bytes:
 
 
 def _port(name: str, setting: bytes) -> Request:
-    info = nested(_INFO, wire.text(_INFO_PORT_KIND, "bridge"), nested(_INFO_PORT_DATA, setting))
+    info = nested(_INFO, text(_INFO_PORT_KIND, "bridge"), nested(_INFO_PORT_DATA, setting))
     return _NEWLINK, 0, _link(name) + info

@@ -5,6 +5,7 @@ import struct
 from ipaddress import IPv6Address
 
 from pyswarm.worker.network.netlink import attribute
+from pyswarm.worker.network.netlink import text as text
 
 Request = tuple[int, int, bytes]
 """(message type, flags, body) of a request."""
@@ -14,10 +15,6 @@ NEW = _CREATE | _EXCLUSIVE
 """Refused with EEXIST where the thing is there."""
 PUT = _CREATE | _REPLACE
 """Takes the place of what is there."""
-
-
-def text(kind: int, value: str) -> bytes:
-    return attribute(kind, value.encode() + b"\0")
 
 
 def number(kind: int, value: int) -> bytes:
@@ -34,10 +31,6 @@ def address(kind: int, value: str) -> bytes:
 
 def family_of(value: str) -> socket.AddressFamily:
     return socket.AF_INET6 if ":" in value else socket.AF_INET
-
-
-def read_text(value: bytes | None) -> str:
-    return (value or b"").rstrip(b"\0").decode(errors="replace")
 
 
 def read_number(value: bytes | None) -> int:

@@ -1,0 +1,47 @@
+"""Messages for nftables that are encoded by hand (pure), for what is done for every container.
+
+libnftables reads the kernel's tables before each script, and takes several times as long as the kernel does to obey it.
+Formats: linux/netfilter/nfnetlink.h and nf_tables.h.
+"""
+
+from collections.abc import Iterable
+
+from pyswarm.worker.network import netlink
+from pyswarm.worker.network.netlink import attribute, nested, text
+from pyswarm.worker.network.scripts import Table
+
+NEW_TABLE, GET_TABLE, DELETE_TABLE, NEW_CHAIN, GET_CHAIN, NEW_RULE, GET_RULE, GET_GENERATION = 0, 1, 2, 3, 4, 6, 7, 16
+CREATE, APPEND = 0x400, 0x800
+
+_BEGIN, _END, _NFTABLES = 16, 17, 10
+_NEW_ELEMENTS, _DELETE_ELEMENTS = 12, 14
+_FAMILIES = {"": 0, "inet": 1, "ip": 2, "netdev": 5, "bridge": 7, "ip6": 10}
+_FAMILY_WORDS = {number: word for word, number in _FAMILIES.items()}
+_HEAD_BYTES = 4
+
+
+def message(kind: int, family: str, attributes: bytes = b"", *, flags: int = 0) -> bytes:
+    """Return a request about a family, as nft calls it, or with "" about all."""
+    head = bytes([_FAMILIES[family], 0, 0, 0])
+    return netlink.message(_NFTABLES << 8 | kind, netlink.REQUEST | flags, 0, head + attributes)
+
+
+def read(body: bytes) -> tuple[str, dict[int, bytes]]:
+    """Return the family and the attributes of an answer."""
+    return _FAMILY_WORDS.get(body[0], ""), netlink.attributes(body[_HEAD_BYTES:])
+
+
+def transaction(messages: Iterable[bytes]) -> bytes:
+    """Return what has the kernel obey all messages or none. It answers only what it refuses."""
+    begin, end = (netlink.message(each, netlink.REQUEST, 0, _NFTABLES.to_bytes(_HEAD_BYTES)) for each in (_BEGIN, _END))
+    return b"".join([begin, *messages, end])
+
+
+def element(table: Table, name: str, parts: Iterable[bytes], *, is_gone: bool) -> bytes:
+    """Return the message that adds an element to a set, or deletes it. Several `parts` are a concatenation."""
+    first, *others = parts
+    key = b"".join(part.ljust(netlink.aligned(len(part)), b"\0") for part in (first, *others)) if others else first
+    attributes = text(1, table.name) + text(2, name) + nested(3, nested(1, nested(1, attribute(1, key))))
+    if is_gone:
+        return message(_DELETE_ELEMENTS, table.family, attributes)
+    return message(_NEW_ELEMENTS, table.family, attributes, flags=CREATE)
