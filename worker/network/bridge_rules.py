@@ -57,7 +57,7 @@ class BridgeRules:
             self.write_anew()
 
     def change_ports(self, *, gone: Opened, come: Opened) -> None:
-        self._run(self.open_ports.change(gone=gone, come=come))
+        self._change(partial(self._filter.run, self.open_ports.change(gone=gone, come=come)))
 
     def fence(self, task_id: str, fenced: Fenced | None) -> None:
         """Have the rules name a container in this way, or with None no longer."""
@@ -67,7 +67,7 @@ class BridgeRules:
             self._is_in_doubt |= not self._has_fences
             self._has_fences = True
         if had != fenced:
-            self._run(fence.change(gone=had, come=fenced))
+            self._change(partial(self._filter.commit, fence.change(gone=had, come=fenced)))
 
     def write_anew(self) -> None:
         """Replace all tables."""
@@ -82,11 +82,9 @@ class BridgeRules:
     def look(self, *, have_rules_changed: bool) -> bool:
         """Restore what others have removed, and follow the machine to another resolver; return whether it did."""
         is_stale = self._is_in_doubt or self._machines_resolver() != self._resolver
-        if have_rules_changed:
-            listed = dumps.tables()
-            if not all(table in listed for table in self._wanted()):
-                log.warning("somebody has removed the node's rules: they are set up again")
-                is_stale = True
+        if have_rules_changed and not dumps.have_rules(self._wanted()):
+            log.warning("somebody has removed the node's rules: they are set up again")
+            is_stale = True
         if is_stale:
             self.write_anew()
         if have_rules_changed:
@@ -107,11 +105,11 @@ class BridgeRules:
             found |= dict.fromkeys(fence.TABLES, partial(fence.whole, containers=self._fenced.values()))
         return found
 
-    def _run(self, script: str) -> None:
-        """Run a script that counts on the tables being as they were left, or else replace them."""
+    def _change(self, do: Callable[[], object]) -> None:
+        """Make a change that counts on the tables being as they were left, or else replace them."""
         if not self._is_in_doubt:
             try:
-                self._filter.run(script)
+                do()
             except Internal as error:
                 log.warning("the node's rules are not as they were left: they are set up again", reason=str(error))
             else:

@@ -4,22 +4,28 @@ A container that is apart talks to its gateway alone, under its own addresses, a
 Frames are judged as they enter the bridge, before any address is translated: a connection to a published port is one
 with the gateway at both ends, whether the kernel then bridges it (`bridge-nf-call-iptables`) or routes it. A bridge's
 own `isolated` would keep them apart from each other only, not from containers without networks.
+No other container may use its addresses, nor gets what is for them by telling the machine that it has them.
 """
 
 import re
 from collections.abc import Iterable
+from ipaddress import IPv4Address, IPv6Address
 from typing import NamedTuple
 
 from pyswarm.proto.errors import InvalidArgument
+from pyswarm.worker.network import nftnetlink
 from pyswarm.worker.network.ipam import address6_of
 from pyswarm.worker.network.plan import BRIDGE, HOST_LINK_PREFIX, hardware_address_of
 from pyswarm.worker.network.scripts import Table, elements
 
-FRAMES = Table("bridge", "pyswarm_fence")
-PACKETS = Table("inet", "pyswarm_fence")
+_NAME = "pyswarm_fence"
+
+FRAMES = Table("bridge", _NAME)
+PACKETS = Table("inet", _NAME)
 TABLES = (FRAMES, PACKETS)
 
 _LINK_NAME = re.compile(r"[A-Za-z0-9_.-]+")
+_LINK_NAME_BYTES = 16
 
 _CHAINS = {
     FRAMES.family: f"""\
@@ -28,6 +34,8 @@ _CHAINS = {
   set own_hardware {{ type ifname . ether_addr; }}
   set own {{ type ifname . ipv4_addr; }}
   set own6 {{ type ifname . ipv6_addr; }}
+  set addresses {{ type ipv4_addr; }}
+  set addresses6 {{ type ipv6_addr; }}
   chain to_gateway {{
     iifname . ether saddr != @own_hardware drop
     meta pkttype other drop
@@ -37,10 +45,22 @@ _CHAINS = {
     ip6 saddr fe80::/10 icmpv6 type {{ nd-neighbor-solicit, nd-neighbor-advert }} accept
     drop
   }}
+  chain of_others {{
+    ether daddr @hardware drop
+    ether saddr @hardware drop
+    arp saddr ip @addresses drop
+    ip saddr @addresses drop
+    ip6 saddr @addresses6 drop
+  }}
   chain prerouting {{
     type filter hook prerouting priority filter; policy accept;
     iifname @links goto to_gateway
-    iifname "{HOST_LINK_PREFIX}*" ether daddr @hardware drop
+    iifname "{HOST_LINK_PREFIX}*" goto of_others
+  }}
+  chain postrouting {{
+    type filter hook postrouting priority filter; policy accept;
+    oifname "{HOST_LINK_PREFIX}*" ip daddr @addresses oifname . ip daddr != @own drop
+    oifname "{HOST_LINK_PREFIX}*" ip6 daddr @addresses6 oifname . ip6 daddr != @own6 drop
   }}
   chain forward {{
     type filter hook forward priority filter; policy accept;
@@ -97,22 +117,48 @@ def checked(fenced: Fenced) -> Fenced:
 
 def whole(table: Table, containers: Iterable[Fenced]) -> str:
     """Return a script that makes one of the tables."""
-    return f"table {table} {{\n{_CHAINS[table.family]}}}\n" + "".join(_lines("add", table, c) for c in containers)
+    members: dict[str, list[str]] = {}
+    for fenced in containers:
+        for name, parts in _elements(fenced)[table.family].items():
+            members.setdefault(name, []).append(" . ".join(part.text for part in parts))
+    lines = (elements("add", table, name, some) for name, some in members.items())
+    return f"table {table} {{\n{_CHAINS[table.family]}}}\n" + "".join(lines)
 
 
-def change(*, gone: Fenced | None, come: Fenced | None) -> str:
-    """Return a script that takes one container out of the tables and puts one in."""
-    steps = (("delete", gone), ("add", come))
-    return "".join(_lines(verb, table, fenced) for verb, fenced in steps if fenced is not None for table in TABLES)
+def change(*, gone: Fenced | None, come: Fenced | None) -> bytes:
+    """Return a transaction that takes one container out of the tables and puts one in."""
+    return nftnetlink.transaction(
+        nftnetlink.element(Table(family, _NAME), name, [part.packed for part in parts], is_gone=is_gone)
+        for fenced, is_gone in ((gone, True), (come, False))
+        if fenced is not None
+        for family, sets in _elements(fenced).items()
+        for name, parts in sets.items()
+    )
 
 
-def _lines(verb: str, table: Table, fenced: Fenced) -> str:
-    link, address, address6 = f'"{fenced.link}"', fenced.address, address6_of(fenced.address)
-    if table.family == FRAMES.family:
-        hardware = hardware_address_of(address)
-        own = {"own_hardware": hardware, "own": address, "own6": address6}
-        sets = {"links": link, "hardware": hardware} | {name: f"{link} . {value}" for name, value in own.items()}
-    else:
-        sets = {"apart": address, "apart6": address6}
-        sets |= {} if fenced.may_call_out else {"answering": address, "answering6": address6}
-    return "".join(elements(verb, table, name, [element]) for name, element in sets.items())
+class _Value(NamedTuple):
+    """As a script says it, and as the kernel has it."""
+
+    text: str
+    packed: bytes
+
+
+def _elements(fenced: Fenced) -> dict[str, dict[str, tuple[_Value, ...]]]:
+    """Return a container's element in each set, by the family of the table."""
+    own, own6, mac = IPv4Address(fenced.address), address6_of(fenced.address), hardware_address_of(fenced.address)
+    link = _Value(f'"{fenced.link}"', fenced.link.encode().ljust(_LINK_NAME_BYTES, b"\0"))
+    hardware = _Value(mac, bytes.fromhex(mac.replace(":", "")))
+    address, address6 = _Value(fenced.address, own.packed), _Value(own6, IPv6Address(own6).packed)
+    kinds = ("apart",) if fenced.may_call_out else ("apart", "answering")
+    return {
+        FRAMES.family: {
+            "links": (link,),
+            "hardware": (hardware,),
+            "addresses": (address,),
+            "addresses6": (address6,),
+            "own_hardware": (link, hardware),
+            "own": (link, address),
+            "own6": (link, address6),
+        },
+        PACKETS.family: {name: (each,) for kind in kinds for name, each in ((kind, address), (f"{kind}6", address6))},
+    }

@@ -2,6 +2,7 @@
 
 import ipaddress
 from collections.abc import Collection, Mapping
+from functools import lru_cache
 
 from pyswarm.proto.errors import ResourceExhausted
 
@@ -14,6 +15,9 @@ SUBNET6 = ipaddress.IPv6Network("fd70:7377:6e6f:6465::/64")
 """Of the containers that have IPv6, the same on every node: it never leaves the machine. The bytes spell "pswnode"."""
 
 GATEWAY6 = "fe80::1"
+
+_ADDRESSES_KEPT = 1_024
+"""As many as a bridge has ports. Each claim looks at all that are taken, and to parse one takes 2 µs."""
 
 
 def address6_of(address: str) -> str:
@@ -41,16 +45,18 @@ def choose_subnet(
 
 def claim(subnet: ipaddress.IPv4Network, taken: Mapping[str, str] | Collection[str]) -> str:
     """Return the lowest free address. Raises ResourceExhausted when the subnet is full."""
-    used = {ipaddress.IPv4Address(a) for a in (taken.values() if isinstance(taken, Mapping) else taken) if a}
-    last = subnet.broadcast_address
-    candidate = subnet.network_address + 2
-    # The first gap in what is taken: no walk over the whole subnet.
-    for address in sorted(used):
-        if address == candidate:
-            candidate += 1
-    if candidate >= last:
+    used = {_number_of(a) for a in (taken.values() if isinstance(taken, Mapping) else taken) if a}
+    candidate = int(subnet.network_address) + 2
+    while candidate in used:
+        candidate += 1
+    if candidate >= int(subnet.broadcast_address):
         raise ResourceExhausted(
             f"every address of the node's subnet {subnet} is in use",
             remedy="Set a larger [network] subnet in config.toml, or run fewer tasks on this node.",
         )
-    return str(candidate)
+    return str(ipaddress.IPv4Address(candidate))
+
+
+@lru_cache(maxsize=_ADDRESSES_KEPT)
+def _number_of(address: str) -> int:
+    return int(ipaddress.IPv4Address(address))

@@ -69,6 +69,7 @@ _LOOPBACK = f"""\
   chain loopback {{
     type filter hook prerouting priority raw; policy accept;
     iifname "{BRIDGE}" ip daddr 127.0.0.0/8 drop
+    iifname "{BRIDGE}" ip saddr 127.0.0.0/8 drop
   }}
   chain input {{
     type nat hook input priority 100; policy accept;
@@ -76,9 +77,9 @@ _LOOPBACK = f"""\
   }}
 """
 """The machine routes its loopback's addresses to the bridge, so that it reaches published ports there. The kernel then
-takes packets for them from the bridge, too: what listens on the loopback alone must not hear containers. But for the
-machine's resolver, where that is there: containers ask it at the bridge's own address, and their questions come from
-the loopback, as many a resolver wants them to."""
+takes packets for them and from them at the bridge, too: what listens on the loopback alone, or trusts it, must not hear
+containers. But for the machine's resolver, where that is there: containers ask it at the bridge's own address, and
+their questions come from the loopback, as many a resolver wants them to."""
 
 
 def _ask(resolver: str, subnets: Iterable[IPv4Network]) -> str:

@@ -189,7 +189,7 @@ class Mesh:
         self._device.remove()
 
     def _has_tables(self, shape: Shape) -> bool:
-        return dumps.tables() >= {EGRESS, *map(rules.table_of, shape.families)}
+        return dumps.have_rules([EGRESS, *map(rules.table_of, shape.families)])
 
     def _shape(self, picture: Picture, *, had_ipv6: bool) -> Shape:
         place = picture.place

@@ -288,6 +288,7 @@ def _apply_netplan(node: Node) -> None:
     "break_it",
     [
         pytest.param(_flush_rules, id="firewall reload"),
+        pytest.param(lambda node: node.machine.nft("flush chain netdev pyswarm_mesh egress"), id="flushed chain"),
         pytest.param(_apply_netplan, id="netplan apply"),
         pytest.param(lambda node: ip_batch(node.path, "rule del priority 90"), id="rule", marks=pytest.mark.long),
         pytest.param(lambda node: ip_batch(node.path, "link del pswmesh"), id="device"),
