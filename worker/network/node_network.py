@@ -22,8 +22,9 @@ from pyswarm.proto.paths import NodePaths
 from pyswarm.worker.network.addresses import Addresses
 from pyswarm.worker.network.ipam import claim, gateway_of
 from pyswarm.worker.network.joining import PLAIN, Joining
+from pyswarm.worker.network.looking import keep_looking
 from pyswarm.worker.network.machine_side import MachineSide, Member, Settings
-from pyswarm.worker.network.ports import Ports
+from pyswarm.worker.network.ports import Ports, check_ports
 from pyswarm.worker.network.views import Changes, Views
 
 __all__ = ["PLAIN", "Attachment", "Joining", "NodeNetwork", "Ports"]
@@ -96,9 +97,7 @@ class NodeNetwork:
 
     async def keep(self) -> None:
         """Have the rules and the mesh be there until cancelled, whoever removes them."""
-        while True:
-            await asyncio.sleep(LOOK_SECONDS)
-            await self.look()
+        await keep_looking(self.look, seconds=LOOK_SECONDS, at="the node's rules")
 
     async def look(self) -> None:
         """Restore now what others have removed."""
@@ -142,11 +141,13 @@ class NodeNetwork:
 
     async def check(self, ports: Ports) -> None:
         """Raise AlreadyExists when another process of the machine uses one of the ports. Opens nothing."""
+        check_ports(ports)
         if ports:
             await self._run(lambda: self._side.check(ports))
 
     async def publish(self, task_id: str, ports: Ports) -> None:
         """Open a running task's ports. Raises AlreadyExists when another process of the machine uses one."""
+        check_ports(ports)
         wanted = self._member(task_id).opens(ports)
         if not ports and task_id not in self._published:
             return  # as most tasks: no rule is about them

@@ -8,6 +8,7 @@ from collections.abc import Callable, Collection, Sequence
 from ipaddress import IPv4Network, ip_address
 from typing import NamedTuple
 
+from pyswarm.proto.errors import InvalidArgument
 from pyswarm.worker.network.conversation import Conversation
 from pyswarm.worker.network.ipam import SUBNET6, address6_of
 from pyswarm.worker.network.plan import FAMILIES, IPV4, TABLE, Family
@@ -40,6 +41,15 @@ class Target(NamedTuple):
 
 
 Opened = frozenset[tuple[Port, Target]]
+
+
+def check_ports(ports: Ports) -> None:
+    """Raise InvalidArgument for what is no port: protocols and numbers get into scripts as they are."""
+    for protocol, outside, inside in ports:
+        if protocol not in PROTOCOLS or not (0 <= outside <= 0xFFFF and 0 <= inside <= 0xFFFF):
+            raise InvalidArgument(
+                f"{outside}:{inside}/{protocol} is no port", remedy="Name numbers up to 65535, and tcp, udp or sctp."
+            )
 
 
 def opened(ports: Ports, address: str, *, has_ipv6: bool) -> Opened:

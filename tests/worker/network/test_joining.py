@@ -3,8 +3,11 @@
 Of the two machines one has its bridge pass the packet filter, as beside Docker. Each worker has been restarted.
 """
 
+import re
 import socket
+import struct
 from collections.abc import Iterator
+from contextlib import closing, contextmanager
 from itertools import permutations
 from pathlib import Path
 
@@ -12,9 +15,11 @@ import pytest
 from lib.mesh_machines import CLIENT, CLIENT6, Machines, Node, Program, ask, ip_batch, reaches, socket_in
 
 from pyswarm.proto.errors import AlreadyExists, InvalidArgument
-from pyswarm.worker.network import namespaces, rtnetlink
+from pyswarm.worker.network import fence, namespaces, rtnetlink
 from pyswarm.worker.network.ipam import address6_of
+from pyswarm.worker.network.nft import PacketFilter
 from pyswarm.worker.network.node_network import Joining
+from pyswarm.worker.network.plan import hardware_address_of
 
 pytestmark = pytest.mark.kernel
 
@@ -187,3 +192,100 @@ def test_a_task_that_ends_waits_for_no_removal_and_may_begin_again_at_once(
         node.restart()
         node.look()
         assert "psw-" not in node.machine.ip("link")
+
+
+@pytest.mark.parametrize(
+    "flushed", ["table ip pyswarm", "chain ip6 pyswarm deal", "chain bridge pyswarm_fence to_gateway"]
+)
+def test_rules_that_somebody_has_flushed_are_restored_and_whole_ones_are_left_alone(machines: Machines, flushed: str):
+    node = machines.nodes[1]
+    with closing(node.machine.run(PacketFilter)) as nft:
+        before = nft.run(f"list {flushed}")
+        nft.run(f"flush {flushed}")
+        node.look()
+        assert sorted(re.split(r"[\s,]+", nft.run(f"list {flushed}"))) == sorted(re.split(r"[\s,]+", before))
+        generation = nft.generation()
+        node.look()
+        assert nft.generation() == generation
+
+
+@pytest.mark.parametrize("version", [4, 6])
+def test_what_is_for_a_container_that_is_apart_reaches_no_other_that_claims_its_address(node: Node, version: int):
+    """Any container with NET_RAW can tell the machine that it has an address."""
+    address = node.network.address_of("apart") if version == 4 else address6_of(node.network.address_of("apart"))
+    other, own = node.programs["six"].namespace, node.network.address_of("six")
+    ip_batch(other, f"address add {address} dev eth0" + " nodad" * (version == 6))
+    ip_batch(node.path, f"neighbour replace {address} lladdr {hardware_address_of(own)} dev pyswarm0")
+    try:
+        with socket_in(other, "::", socket.SOCK_DGRAM, port=81) as ear:
+            for to in (address, own):
+                with socket_in(node.path, to, socket.SOCK_DGRAM) as machine:
+                    machine.sendto(to.encode(), (to, 81))
+            assert ear.recv(100) == own.encode()
+    finally:
+        ip_batch(node.path, f"neighbour del {address} dev pyswarm0")
+        ip_batch(other, f"address del {address} dev eth0")
+
+
+@pytest.mark.parametrize("forged", ["172.30.0.4", "127.0.0.2"], ids=["one that is apart", "the loopback"])
+def test_the_machine_hears_no_container_under_the_address_of(node: Node, forged: str):
+    inside, own = node.programs["plain"].namespace, node.network.address_of("plain")
+    with socket_in(node.path, "", socket.SOCK_DGRAM, port=81) as ear, _checking_no_sources(node):
+        with namespaces.within(inside, lambda: socket.socket(socket.AF_PACKET, socket.SOCK_DGRAM)) as raw:
+            for source in (forged, own):
+                gateway = bytes.fromhex(hardware_address_of("172.30.0.1").replace(":", ""))
+                raw.sendto(_datagram(source, "172.30.0.1", 81), ("eth0", 0x0800, 0, 0, gateway))
+        assert ear.recvfrom(100)[1][0] == own
+
+
+@contextmanager
+def _checking_no_sources(node: Node) -> Iterator[None]:
+    """As the kernel has it unless a distribution says otherwise."""
+    files = [Path(f"/proc/sys/net/ipv4/conf/{link}/rp_filter") for link in ("all", "pyswarm0")]
+    before = node.machine.run(lambda: [file.read_text() for file in files])
+    node.machine.run(lambda: [file.write_text("0") for file in files])
+    try:
+        yield
+    finally:
+        node.machine.run(lambda: list(map(Path.write_text, files, before)))
+
+
+def _datagram(source: str, destination: str, port: int) -> bytes:
+    head = struct.pack("!BBHIBBH4s4s", 0x45, 0, 28, 0, 64, 17, 0, *map(socket.inet_aton, (source, destination)))
+    checksum = 0xFFFF - sum(struct.unpack("!10H", head)) % 0xFFFF
+    return head[:10] + checksum.to_bytes(2) + head[12:] + struct.pack("!4H", port, port, 8, 0)
+
+
+@pytest.mark.parametrize("port", [("tcp . 1 : 172.30.0.9 . 1, tcp", 8103, 80), ("tcp", 70_000, 80), ("udp", 8103, -1)])
+def test_what_is_no_port_is_refused_before_it_gets_into_the_rules(machines: Machines, port: tuple[str, int, int]):
+    node = machines.nodes[0]
+    with pytest.raises(InvalidArgument, match="is no port"):
+        node.do(node.network.publish("plain", [port]))
+
+
+def test_a_comment_in_another_firewalls_rules_need_not_be_text(machines: Machines):
+    node = machines.nodes[1]
+    node.machine.nft('table inet firewalld { comment "pyswarm0 \udcff"; }')
+    try:
+        with closing(node.machine.run(PacketFilter)) as nft:
+            assert "pyswarm0" in nft.run("list table inet firewalld")
+    finally:
+        node.machine.nft("delete table inet firewalld")
+
+
+def test_a_fence_comes_and_goes_in_one_step_and_is_what_a_start_writes(machines: Machines):
+    node = machines.nodes[1]
+
+    def fences() -> list[str]:
+        return sorted(re.split(r"[\s,]+", "".join(nft.run(f"list table {table}") for table in fence.TABLES)))
+
+    with closing(node.machine.run(PacketFilter)) as nft:
+        without, generation = fences(), nft.generation()
+        node.run_task("fenced", (), TASKS["internal"])
+        added = fences()
+        assert (nft.generation(), added != without) == (generation + 1, True)
+        node.restart()
+        assert fences() == added
+        generation = nft.generation()
+        node.end_task("fenced")
+        assert (nft.generation(), fences()) == (generation + 1, without)

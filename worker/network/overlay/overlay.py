@@ -12,12 +12,12 @@ from ipaddress import IPv4Address, IPv4Network
 from pathlib import Path
 from typing import TypeVar
 
-from pyswarm.proto.errors import InvalidArgument, NotFound, SwarmError
-from pyswarm.proto.log import get_logger
+from pyswarm.proto.errors import InvalidArgument, NotFound
 from pyswarm.proto.model.networks import DataPath
 from pyswarm.proto.paths import NodePaths
 from pyswarm.worker.network import namespaces
 from pyswarm.worker.network.conntrack import Conntrack
+from pyswarm.worker.network.looking import keep_looking
 from pyswarm.worker.network.overlay.forgetting import forget, gone_backends
 from pyswarm.worker.network.overlay.layout import with_twin
 from pyswarm.worker.network.overlay.plugs import Plug
@@ -25,8 +25,6 @@ from pyswarm.worker.network.overlay.router import Router
 from pyswarm.worker.network.overlay.way import Encrypting
 from pyswarm.worker.network.path.wireguard import WireGuard
 from pyswarm.worker.network.views import Changes, Views
-
-log = get_logger(__name__)
 
 T = TypeVar("T")
 
@@ -89,8 +87,9 @@ class Overlay:
     async def keep(self) -> None:
         """Repair what others break, and forget conversations with endpoints that are gone, until cancelled."""
         async with asyncio.TaskGroup() as group:
-            group.create_task(self._keep_repairing(), name="repair-overlay")
-            group.create_task(self._keep_forgetting(), name="forget-conversations")
+            group.create_task(keep_looking(self.repair, seconds=LOOK_SECONDS, at="the overlay"), name="repair-overlay")
+            forgetting = keep_looking(self._forget_next, seconds=FORGET_APART_SECONDS, at="the overlay's conversations")
+            group.create_task(forgetting, name="forget-conversations")
 
     async def repair(self) -> None:
         """Put back now what somebody else has removed or changed."""
@@ -108,24 +107,11 @@ class Overlay:
         self._thread.shutdown()
         self._machine.close()
 
-    async def _keep_repairing(self) -> None:
-        while True:
-            await asyncio.sleep(LOOK_SECONDS)
-            try:
-                await self.repair()
-            except (SwarmError, OSError) as error:
-                log.warning("the overlay namespace cannot be looked at or repaired now", reason=str(error))
-
-    async def _keep_forgetting(self) -> None:
-        while True:
-            await self._some_are_gone.wait()
-            self._some_are_gone.clear()
-            gone, lost, self._gone, self._lost = self._gone, self._lost, set(), set()
-            try:
-                await asyncio.get_running_loop().run_in_executor(self._forgetter, self._forget, gone, lost)
-            except OSError as error:
-                log.warning("conversations with endpoints that are gone cannot be forgotten", reason=str(error))
-            await asyncio.sleep(FORGET_APART_SECONDS)
+    async def _forget_next(self) -> None:
+        await self._some_are_gone.wait()
+        self._some_are_gone.clear()
+        gone, lost, self._gone, self._lost = self._gone, self._lost, set(), set()
+        await asyncio.get_running_loop().run_in_executor(self._forgetter, self._forget, gone, lost)
 
     def _forget(self, gone: set[str], lost: set[str]) -> None:
         with closing(namespaces.within(self._path, Conntrack)) as conntrack:

@@ -12,7 +12,7 @@ from contextlib import closing
 from pathlib import Path
 from typing import NamedTuple
 
-from pyswarm.proto.errors import AlreadyExists, FailedPrecondition, InvalidArgument, NotFound
+from pyswarm.proto.errors import AlreadyExists, FailedPrecondition, InvalidArgument, NotFound, SwarmError
 from pyswarm.proto.log import get_logger
 from pyswarm.proto.model.network_views import NetworkSettings
 from pyswarm.proto.model.networks import DataPath
@@ -133,8 +133,8 @@ class Plugs:
         log.warning("a container's link was removed or changed: it is made again", container=plug.container_id)
         try:
             self.plug(plug, network)
-        except (AlreadyExists, NotFound) as error:
-            log.warning("a container's link cannot be made again", container=plug.container_id, reason=error.message)
+        except (SwarmError, OSError) as error:  # what one container does to its links keeps no other waiting
+            log.warning("a container's link cannot be made again", container=plug.container_id, reason=str(error))
         return self._space.door.link(plug_name(plug.address))
 
     def _join(self, plug: Plug, network: NetworkSettings, held: namespaces.Held, inside: Door) -> None:

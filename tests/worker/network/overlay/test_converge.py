@@ -224,3 +224,13 @@ def test_a_container_that_leaves_waits_for_no_removal_and_its_address_is_free_at
     for _ in range(2):
         nodes.run(node.overlay.repair())
     assert "eth0" not in first.ip("link") + second.ip("link")
+
+
+def test_a_container_whose_link_cannot_be_made_again_keeps_no_other_repair_back(broken: tuple[Nodes, Box, Box]) -> None:
+    nodes, client, far = broken
+    meddler = nodes.plug(endpoint("10.0.0.10", 1))
+    meddler.ip("link", "del", "eth0")
+    meddler.ip("link", "add", "eth0", "address", "02:42:0a:00:00:0a", "type", "bridge")
+    nodes[1].router.ip("route", "del", FAR.address)
+    nodes.run(nodes[1].overlay.repair())
+    assert caller_seen(client, far, FAR.address) == CLIENT.address

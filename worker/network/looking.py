@@ -1,0 +1,24 @@
+"""Look after a part of the network again and again. What a look does is the part's own."""
+
+import asyncio
+from collections.abc import Awaitable, Callable
+
+from pyswarm.proto.errors import SwarmError
+from pyswarm.proto.log import get_logger
+
+log = get_logger(__name__)
+
+
+async def keep_looking(look: Callable[[], Awaitable[None]], *, seconds: float, at: str) -> None:
+    """Call `look` with pauses of `seconds` until cancelled. No failure ends it: the worker would end with it."""
+    fault = ""
+    while True:
+        await asyncio.sleep(seconds)
+        try:
+            await look()
+        except (SwarmError, OSError) as error:
+            log.warning(f"{at} cannot be looked at or restored now", reason=str(error))
+        except Exception as error:
+            if repr(error) != fault:
+                log.exception(f"the look at {at} is broken: please report this")
+            fault = repr(error)
