@@ -19,12 +19,12 @@ from pyswarm.proto.errors import InvalidArgument, SwarmError
 from pyswarm.proto.log import get_logger
 from pyswarm.proto.model.networks import DataPath, NetworkTrouble
 from pyswarm.proto.paths import NodePaths
-from pyswarm.worker.network.addresses import Addresses
-from pyswarm.worker.network.ipam import claim, gateway_of
-from pyswarm.worker.network.joining import PLAIN, Joining
 from pyswarm.worker.network.looking import keep_looking
-from pyswarm.worker.network.machine_side import MachineSide, Member, Settings
-from pyswarm.worker.network.ports import Ports, check_ports
+from pyswarm.worker.network.machine.addresses import Addresses
+from pyswarm.worker.network.machine.ipam import claim, gateway_of
+from pyswarm.worker.network.machine.joining import PLAIN, Joining
+from pyswarm.worker.network.machine.machine_side import MachineSide, Member, Settings
+from pyswarm.worker.network.machine.ports import Ports, check_ports
 from pyswarm.worker.network.views import Changes, Views
 
 __all__ = ["PLAIN", "Attachment", "Joining", "NodeNetwork", "Ports"]

@@ -11,7 +11,7 @@ from lib.patience import eventually
 from pyswarm.proto.model.states import TaskState
 from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.worker.agent.journal import Journal
-from pyswarm.worker.network.addresses import Addresses
+from pyswarm.worker.network.machine.addresses import Addresses
 
 pytestmark = pytest.mark.kernel
 

@@ -15,11 +15,12 @@ import pytest
 from lib.mesh_machines import CLIENT, CLIENT6, Machines, Node, Program, ask, ip_batch, reaches, socket_in
 
 from pyswarm.proto.errors import AlreadyExists, InvalidArgument
-from pyswarm.worker.network import fence, namespaces, rtnetlink
-from pyswarm.worker.network.ipam import address6_of
+from pyswarm.worker.network import namespaces, rtnetlink
+from pyswarm.worker.network.machine import fence
+from pyswarm.worker.network.machine.ipam import address6_of
+from pyswarm.worker.network.machine.plan import hardware_address_of
 from pyswarm.worker.network.nft import PacketFilter
 from pyswarm.worker.network.node_network import Joining
-from pyswarm.worker.network.plan import hardware_address_of
 
 pytestmark = pytest.mark.kernel
 

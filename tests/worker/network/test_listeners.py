@@ -7,7 +7,8 @@ import pytest
 from lib.mesh_machines import socket_in
 from lib.network_machine import Machine
 
-from pyswarm.worker.network import dumps, listeners
+from pyswarm.worker.network import dumps
+from pyswarm.worker.network.machine import listeners
 
 pytestmark = pytest.mark.kernel
 

@@ -14,9 +14,9 @@ from lib.network_machine import Machine
 
 from pyswarm.proto.errors import InvalidArgument
 from pyswarm.worker.network import namespaces
-from pyswarm.worker.network.links import Links
+from pyswarm.worker.network.machine.links import Links
+from pyswarm.worker.network.machine.plan import BRIDGE, hardware_address_of
 from pyswarm.worker.network.node_network import NodeNetwork
-from pyswarm.worker.network.plan import BRIDGE, hardware_address_of
 
 pytestmark = pytest.mark.kernel
 

@@ -12,8 +12,8 @@ from lib.network_machine import Machine
 from lib.patience import eventually
 
 from pyswarm.worker.network import namespaces, node_network
+from pyswarm.worker.network.machine.plan import BRIDGE
 from pyswarm.worker.network.node_network import NodeNetwork
-from pyswarm.worker.network.plan import BRIDGE
 
 pytestmark = [
     pytest.mark.kernel,

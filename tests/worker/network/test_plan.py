@@ -8,9 +8,9 @@ from hypothesis import strategies as st
 
 from pyswarm.proto.errors import ResourceExhausted
 from pyswarm.worker.network.conversation import Conversation
-from pyswarm.worker.network.ipam import SUBNETS, choose_subnet, claim, gateway_of
-from pyswarm.worker.network.plan import IPV4, hardware_address_of, host_link
-from pyswarm.worker.network.ports import OpenPorts, Target, is_astray, opened, table_of
+from pyswarm.worker.network.machine.ipam import SUBNETS, choose_subnet, claim, gateway_of
+from pyswarm.worker.network.machine.plan import IPV4, hardware_address_of, host_link
+from pyswarm.worker.network.machine.ports import OpenPorts, Target, is_astray, opened, table_of
 from pyswarm.worker.network.routes import parse
 
 SUBNET = ipaddress.IPv4Network("172.30.0.0/16")

@@ -10,12 +10,13 @@ from ipaddress import IPv4Network
 from typing import NamedTuple
 
 from pyswarm.proto.model.network_views import Peer
-from pyswarm.worker.network import routing_switches, rtnetlink
+from pyswarm.worker.network import rtnetlink
 from pyswarm.worker.network.data_path import MESH_VNI, stand_in
-from pyswarm.worker.network.ipam import SUBNET6
+from pyswarm.worker.network.machine import routing_switches
+from pyswarm.worker.network.machine.ipam import SUBNET6
+from pyswarm.worker.network.machine.plan import IPV4, IPV6, MESH, Family
 from pyswarm.worker.network.mesh.rules import own_address
 from pyswarm.worker.network.mesh.ways import entry_prefix_length, way
-from pyswarm.worker.network.plan import IPV4, IPV6, MESH, Family
 from pyswarm.worker.network.rtnetlink import EXISTS, GONE, Door, Route, Rule
 from pyswarm.worker.network.tunnel import End, Tunnel, stand_in6
 from pyswarm.worker.network.views import Turn

@@ -7,13 +7,13 @@ astray; this module chooses what the kernel is asked about.
 from collections.abc import Callable, Collection, Iterable
 from functools import cache, partial
 
-from pyswarm.worker.network import listeners
 from pyswarm.worker.network.conversation import Conversation
+from pyswarm.worker.network.machine import listeners
+from pyswarm.worker.network.machine.plan import FAMILIES, Family
+from pyswarm.worker.network.machine.ports import PROTOCOLS, Port
+from pyswarm.worker.network.machine.tracked import ANY, Tracked
 from pyswarm.worker.network.mesh.picture import Picture
 from pyswarm.worker.network.mesh.ways import ends_of
-from pyswarm.worker.network.plan import FAMILIES, Family
-from pyswarm.worker.network.ports import PROTOCOLS, Port
-from pyswarm.worker.network.tracked import ANY, Tracked
 
 
 class Handed:

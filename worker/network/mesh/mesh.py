@@ -11,8 +11,12 @@ from ipaddress import IPv4Network
 from pyswarm.proto.errors import SwarmError
 from pyswarm.proto.log import get_logger
 from pyswarm.proto.model.networks import DataPath, NetworkTrouble
-from pyswarm.worker.network import dumps, listeners, routing_switches, scripts
-from pyswarm.worker.network.forwarding import OtherFirewalls
+from pyswarm.worker.network import dumps, scripts
+from pyswarm.worker.network.machine import listeners, routing_switches
+from pyswarm.worker.network.machine.forwarding import OtherFirewalls
+from pyswarm.worker.network.machine.plan import IPV6, MESH
+from pyswarm.worker.network.machine.ports import OpenPorts, Port
+from pyswarm.worker.network.machine.tracked import Tracked
 from pyswarm.worker.network.mesh import rules
 from pyswarm.worker.network.mesh.device import Device, Shape
 from pyswarm.worker.network.mesh.handed import Handed
@@ -20,9 +24,6 @@ from pyswarm.worker.network.mesh.picture import Picture
 from pyswarm.worker.network.mesh.rules import EGRESS, Seat
 from pyswarm.worker.network.mesh.ways import NUMBER_MAX
 from pyswarm.worker.network.nft import PacketFilter
-from pyswarm.worker.network.plan import IPV6, MESH
-from pyswarm.worker.network.ports import OpenPorts, Port
-from pyswarm.worker.network.tracked import Tracked
 from pyswarm.worker.network.tunnel import End
 from pyswarm.worker.network.views import Changes, Turn, Views
 

@@ -10,10 +10,10 @@ from typing import NamedTuple
 from pyswarm.proto.model.network_views import OwnPlace, Peer, Share
 from pyswarm.proto.model.networks import DataPath, NetworkTrouble
 from pyswarm.worker.network.data_path import tunnel_overhead_bytes
+from pyswarm.worker.network.machine.plan import FAMILIES, IPV4
+from pyswarm.worker.network.machine.ports import PROTOCOLS, Port
 from pyswarm.worker.network.mesh.slots import Slots
 from pyswarm.worker.network.mesh.ways import NUMBER_MAX
-from pyswarm.worker.network.plan import FAMILIES, IPV4
-from pyswarm.worker.network.ports import PROTOCOLS, Port
 from pyswarm.worker.network.views import Turn
 
 _USUAL_MTU = 1500

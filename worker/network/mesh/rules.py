@@ -9,8 +9,8 @@ from collections.abc import Collection, Iterable
 from typing import NamedTuple
 
 from pyswarm.worker.network.data_path import tunnel_hardware_address
+from pyswarm.worker.network.machine.plan import BRIDGE, FAMILIES, IPV4, MESH, Family
 from pyswarm.worker.network.mesh.ways import mask_of_node, way
-from pyswarm.worker.network.plan import BRIDGE, FAMILIES, IPV4, MESH, Family
 from pyswarm.worker.network.scripts import Table, elements
 
 _NAME = "pyswarm_mesh"

@@ -11,10 +11,10 @@ turn, because ports share the chains.
 from collections import Counter
 from collections.abc import Collection, Iterator
 
+from pyswarm.worker.network.machine.plan import FAMILIES, Family
+from pyswarm.worker.network.machine.ports import Port
 from pyswarm.worker.network.mesh.rules import table_of
 from pyswarm.worker.network.mesh.ways import way
-from pyswarm.worker.network.plan import FAMILIES, Family
-from pyswarm.worker.network.ports import Port
 from pyswarm.worker.network.scripts import Table, elements
 
 

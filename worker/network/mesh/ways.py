@@ -8,7 +8,7 @@ of class E, which nobody routes, and which has 28 bits: 14 for each number.
 from functools import lru_cache
 from ipaddress import IPv4Address, IPv6Address, ip_address
 
-from pyswarm.worker.network.plan import IPV4, Family
+from pyswarm.worker.network.machine.plan import IPV4, Family
 
 _NUMBER_BITS = 14
 _NUMBER_MASK = (1 << _NUMBER_BITS) - 1

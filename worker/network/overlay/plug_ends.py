@@ -9,8 +9,8 @@ import string
 from pyswarm.proto.model.network_views import NetworkSettings
 from pyswarm.worker.network import rtnetlink
 from pyswarm.worker.network.data_path import NAME_SERVER
+from pyswarm.worker.network.machine.plan import hardware_address_of
 from pyswarm.worker.network.overlay.layout import host_length, subnets_of, with_twin
-from pyswarm.worker.network.plan import hardware_address_of
 from pyswarm.worker.network.rtnetlink import Neighbour, Request, Route
 
 _GATEWAY6 = "fe80::1"

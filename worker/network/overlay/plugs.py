@@ -17,10 +17,10 @@ from pyswarm.proto.log import get_logger
 from pyswarm.proto.model.network_views import NetworkSettings
 from pyswarm.proto.model.networks import DataPath
 from pyswarm.worker.network import namespaces, rtnetlink
+from pyswarm.worker.network.machine.plan import hardware_address_of
 from pyswarm.worker.network.overlay import plug_ends
 from pyswarm.worker.network.overlay.layout import PLUG_PREFIX, link_mtu, plug_name
 from pyswarm.worker.network.overlay.space import Space
-from pyswarm.worker.network.plan import hardware_address_of
 from pyswarm.worker.network.rtnetlink import ALIAS_BYTES, GONE, Door, Link, Route
 
 log = get_logger(__name__)

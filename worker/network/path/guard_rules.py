@@ -14,7 +14,7 @@ from itertools import islice
 from msgspec import Struct
 
 from pyswarm.worker.network.data_path import ENCRYPTED_VNI, MESH_VNI, OVERLAY_VNI
-from pyswarm.worker.network.plan import BRIDGE
+from pyswarm.worker.network.machine.plan import BRIDGE
 
 TABLE = "inet pyswarm_guard"
 REMOVAL = f"add table {TABLE}\ndelete table {TABLE}\n"

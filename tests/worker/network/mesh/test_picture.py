@@ -8,11 +8,11 @@ from hypothesis import strategies as st
 
 from pyswarm.proto.model.network_views import MeshNews, OwnPlace, Peer, Share
 from pyswarm.proto.model.networks import DataPath
+from pyswarm.worker.network.machine.plan import FAMILIES, IPV4
+from pyswarm.worker.network.machine.ports import Port
 from pyswarm.worker.network.mesh.picture import Picture
 from pyswarm.worker.network.mesh.rules import table_of
 from pyswarm.worker.network.mesh.ways import NUMBER_MAX, ends_of, way
-from pyswarm.worker.network.plan import FAMILIES, IPV4
-from pyswarm.worker.network.ports import Port
 from pyswarm.worker.network.views import News, Views, after
 
 OWN = 1

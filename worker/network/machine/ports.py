@@ -10,8 +10,8 @@ from typing import NamedTuple
 
 from pyswarm.proto.errors import InvalidArgument
 from pyswarm.worker.network.conversation import Conversation
-from pyswarm.worker.network.ipam import SUBNET6, address6_of
-from pyswarm.worker.network.plan import FAMILIES, IPV4, TABLE, Family
+from pyswarm.worker.network.machine.ipam import SUBNET6, address6_of
+from pyswarm.worker.network.machine.plan import FAMILIES, IPV4, TABLE, Family
 from pyswarm.worker.network.scripts import Table, elements
 
 Ports = Sequence[tuple[str, int, int]]

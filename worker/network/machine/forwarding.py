@@ -18,8 +18,8 @@ from collections.abc import Iterable, Sequence
 
 from pyswarm.proto.log import get_logger
 from pyswarm.worker.network import dumps
+from pyswarm.worker.network.machine.plan import BRIDGE, FAMILIES, IPV4, IPV6, MESH, Family
 from pyswarm.worker.network.nft import PacketFilter
-from pyswarm.worker.network.plan import BRIDGE, FAMILIES, IPV4, IPV6, MESH, Family
 from pyswarm.worker.network.scripts import Table
 
 log = get_logger(__name__)

@@ -11,12 +11,13 @@ from pathlib import Path
 from pyswarm.proto.codec.name_servers import loopback_resolver
 from pyswarm.proto.errors import Internal
 from pyswarm.proto.log import get_logger
-from pyswarm.worker.network import dumps, fence, plan, ports, scripts
-from pyswarm.worker.network.fence import Fenced
-from pyswarm.worker.network.forwarding import OtherFirewalls
+from pyswarm.worker.network import dumps, scripts
+from pyswarm.worker.network.machine import fence, plan, ports
+from pyswarm.worker.network.machine.fence import Fenced
+from pyswarm.worker.network.machine.forwarding import OtherFirewalls
+from pyswarm.worker.network.machine.plan import BRIDGE, FAMILIES, IPV4, Family
+from pyswarm.worker.network.machine.ports import Opened, OpenPorts
 from pyswarm.worker.network.nft import PacketFilter
-from pyswarm.worker.network.plan import BRIDGE, FAMILIES, IPV4, Family
-from pyswarm.worker.network.ports import Opened, OpenPorts
 from pyswarm.worker.network.scripts import Table
 
 log = get_logger(__name__)

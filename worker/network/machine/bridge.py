@@ -6,10 +6,10 @@ from pathlib import Path
 
 from pyswarm.proto.log import get_logger
 from pyswarm.worker.network import namespaces
-from pyswarm.worker.network.ipam import SUBNETS, choose_subnet, gateway_of
-from pyswarm.worker.network.joining import Joining
-from pyswarm.worker.network.links import Links, make_alone
-from pyswarm.worker.network.plan import BRIDGE, host_link
+from pyswarm.worker.network.machine.ipam import SUBNETS, choose_subnet, gateway_of
+from pyswarm.worker.network.machine.joining import Joining
+from pyswarm.worker.network.machine.links import Links, make_alone
+from pyswarm.worker.network.machine.plan import BRIDGE, host_link
 from pyswarm.worker.network.routes import Route, routes
 
 log = get_logger(__name__)

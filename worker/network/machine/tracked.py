@@ -9,11 +9,11 @@ from collections.abc import Callable, Collection, Iterable
 from functools import cache
 from ipaddress import IPv4Network
 
-from pyswarm.worker.network import listeners
 from pyswarm.worker.network.conntrack import Conntrack
 from pyswarm.worker.network.conversation import Conversation
-from pyswarm.worker.network.plan import IPV4, Family
-from pyswarm.worker.network.ports import Opened, OpenPorts, Port, Target, is_astray
+from pyswarm.worker.network.machine import listeners
+from pyswarm.worker.network.machine.plan import IPV4, Family
+from pyswarm.worker.network.machine.ports import Opened, OpenPorts, Port, Target, is_astray
 
 ANY = 0
 """As a port's number: all of its family and protocol."""

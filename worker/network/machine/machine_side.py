@@ -10,16 +10,16 @@ from pathlib import Path
 from typing import NamedTuple
 
 from pyswarm.proto.model.networks import DataPath
-from pyswarm.worker.network import fence, listeners, routing_switches
-from pyswarm.worker.network.bridge import Bridge
-from pyswarm.worker.network.bridge_rules import BridgeRules
-from pyswarm.worker.network.fence import Fenced
-from pyswarm.worker.network.joining import Joining
+from pyswarm.worker.network.machine import fence, listeners, routing_switches
+from pyswarm.worker.network.machine.bridge import Bridge
+from pyswarm.worker.network.machine.bridge_rules import BridgeRules
+from pyswarm.worker.network.machine.fence import Fenced
+from pyswarm.worker.network.machine.joining import Joining
+from pyswarm.worker.network.machine.plan import IPV4, host_link
+from pyswarm.worker.network.machine.ports import Opened, Port, Ports, opened
+from pyswarm.worker.network.machine.tracked import Tracked
 from pyswarm.worker.network.mesh.mesh import Mesh
 from pyswarm.worker.network.nft import PacketFilter
-from pyswarm.worker.network.plan import IPV4, host_link
-from pyswarm.worker.network.ports import Opened, Port, Ports, opened
-from pyswarm.worker.network.tracked import Tracked
 
 _NONE: Opened = frozenset()
 

@@ -16,7 +16,7 @@ from pathlib import Path
 import msgspec
 
 from pyswarm.proto.log import get_logger
-from pyswarm.worker.network.joining import PLAIN, Joining
+from pyswarm.worker.network.machine.joining import PLAIN, Joining
 
 log = get_logger(__name__)
 

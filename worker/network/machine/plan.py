@@ -8,7 +8,7 @@ from collections.abc import Collection, Iterable
 from ipaddress import IPv4Network, collapse_addresses
 from typing import NamedTuple
 
-from pyswarm.worker.network.ipam import SUBNET6, gateway_of
+from pyswarm.worker.network.machine.ipam import SUBNET6, gateway_of
 
 TABLE = "pyswarm"
 BRIDGE = "pyswarm0"

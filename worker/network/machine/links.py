@@ -7,10 +7,11 @@ import time
 from pathlib import Path
 
 from pyswarm.proto.log import get_logger
-from pyswarm.worker.network import namespaces, routing_switches, rtnetlink
-from pyswarm.worker.network.ipam import GATEWAY6, SUBNET6, address6_of
-from pyswarm.worker.network.joining import PLAIN, Joining
-from pyswarm.worker.network.plan import BRIDGE, hardware_address_of
+from pyswarm.worker.network import namespaces, rtnetlink
+from pyswarm.worker.network.machine import routing_switches
+from pyswarm.worker.network.machine.ipam import GATEWAY6, SUBNET6, address6_of
+from pyswarm.worker.network.machine.joining import PLAIN, Joining
+from pyswarm.worker.network.machine.plan import BRIDGE, hardware_address_of
 from pyswarm.worker.network.rtnetlink import EXISTS, GONE, LOOPBACK_INDEX, Door, Retired
 
 log = get_logger(__name__)

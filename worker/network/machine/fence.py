@@ -14,8 +14,8 @@ from typing import NamedTuple
 
 from pyswarm.proto.errors import InvalidArgument
 from pyswarm.worker.network import nftnetlink
-from pyswarm.worker.network.ipam import address6_of
-from pyswarm.worker.network.plan import BRIDGE, HOST_LINK_PREFIX, hardware_address_of
+from pyswarm.worker.network.machine.ipam import address6_of
+from pyswarm.worker.network.machine.plan import BRIDGE, HOST_LINK_PREFIX, hardware_address_of
 from pyswarm.worker.network.scripts import Table, elements
 
 _NAME = "pyswarm_fence"
