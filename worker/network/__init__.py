@@ -1,8 +1,22 @@
-"""The node's network: a bridge for local containers, their addresses, and the ports they publish.
+"""A node's network: what its containers are joined to, and how packets get to those of other nodes.
 
-`plan.py` and `ipam.py` decide (pure): the ruleset and the addresses that a set of attachments needs. `links.py`,
-`namespaces.py`, `nft.py`, `conntrack.py` and `routes.py` are the only doors to the kernel, `forwarding.py` is the one
-to other firewalls. `node_network.py` is what the agent uses: it converges the kernel to what is wanted, so that a
-restarted worker continues, and removes what is left over.
-Overlay networks, names and the routing mesh will be further planners over the same doors.
+The agent calls `networks.py` alone. What managers tell becomes `views.py`, which `view_file.py` keeps over a restart
+and `following.py` hands to each part. A part compares the kernel with the views, does what differs, and looks now and
+then whether others have broken anything (`looking.py`).
+
+    machine/    the bridge to the world, published ports, fences; called through `node_network.py`
+    mesh/       published ports whose tasks are on other nodes; run by the machine's side
+    overlay/    one namespace that routes all networks and deals out virtual addresses
+    path/       the way to other nodes: who may send, encryption, whether peers are heard
+
+`wiring.py` decides which links a container gets, `connected.py` makes those that are added by hand, and `data_path.py`
+and `tunnel.py` are what overlay and mesh share. The other modules talk to the kernel and decide nothing:
+
+    namespaces.py                              network namespaces
+    rtnetlink/, routes.py                      links, addresses, neighbours, routes
+    nft.py, scripts.py, nftnetlink.py          the packet filter: by scripts, and encoded by hand
+    conntrack.py, conversation.py, dumps.py    tracked connections, lists of tables and of listeners
+    netlink.py, netfilter.py                   the framing and the sockets beneath those
+
+Names are in `worker/names`. Addresses on networks are handed out by the managers.
 """
