@@ -10,7 +10,9 @@ import socket
 import subprocess
 import time
 from contextlib import suppress
+from functools import cached_property
 from pathlib import Path
+from typing import BinaryIO
 
 from lib.uml_kernel import registers_library
 from lib.vm_agent import GuestAgent, Ran
@@ -32,7 +34,6 @@ class Machine:
     def __init__(self, disk: Path, folder: Path) -> None:
         self._disk = disk
         self._folder = folder
-        self._registers = registers_library(folder)
         self._process: subprocess.Popen[bytes] | None = None
         self._agent: GuestAgent | None = None
 
@@ -45,19 +46,26 @@ class Machine:
         """Start it with its disk as it was left; returns once commands can be run in it. Raises TimeoutError."""
         ours, theirs = socket.socketpair()
         with theirs, (self._folder / "console").open("wb") as console:
-            line = theirs.fileno()
-            command = [
-                "linux.uml", f"mem={_MEMORY}", f"ubd0={self._folder}/written,{self._disk}", "root=/dev/ubda", "rw",
-                "console=tty0", "con=null", "con0=null,fd:1", "ssl=null", f"ssl1=fd:{line},fd:{line}", "quiet",
-                f"uml_dir={self._folder}",
-            ]  # fmt: skip
-            self._process = subprocess.Popen(
-                command, stdin=subprocess.DEVNULL, stdout=console, stderr=console, pass_fds=[line],
-                start_new_session=True, env={"PATH": os.environ["PATH"], "HOME": str(self._folder),
-                                             "TMPDIR": str(self._folder), "LD_PRELOAD": str(self._registers)},
-            )  # fmt: skip
+            self._process = self._start(theirs.fileno(), console)
         self._agent = GuestAgent(ours)
         self._until_it_answers()
+
+    def _start(self, line: int, console: BinaryIO) -> subprocess.Popen[bytes]:
+        """Start its process, in a session of its own; `line` is its second serial line."""
+        command = [
+            "linux.uml", f"mem={_MEMORY}", f"ubd0={self._folder}/written,{self._disk}", "root=/dev/ubda", "rw",
+            "console=tty0", "con=null", "con0=null,fd:1", "ssl=null", f"ssl1=fd:{line},fd:{line}", "quiet",
+            f"uml_dir={self._folder}",
+        ]  # fmt: skip
+        return subprocess.Popen(
+            command, stdin=subprocess.DEVNULL, stdout=console, stderr=console, pass_fds=[line],
+            start_new_session=True, env={"PATH": os.environ["PATH"], "HOME": str(self._folder),
+                                         "TMPDIR": str(self._folder), "LD_PRELOAD": str(self._registers)},
+        )  # fmt: skip
+
+    @cached_property
+    def _registers(self) -> Path:
+        return registers_library(self._folder)
 
     def _until_it_answers(self) -> None:
         assert self._process is not None

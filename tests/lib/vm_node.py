@@ -3,6 +3,7 @@
 import json
 import time
 from collections.abc import Callable
+from pathlib import Path
 from typing import Any, TypeVar
 
 from lib.vm_machine import Machine
@@ -10,8 +11,11 @@ from lib.vm_machine import Machine
 TOOL = "registry.test/tool:1"
 """An image with busybox. It is loaded: no registry is there."""
 
+ARCHIVE = "/srv/tool.tar"
 ROOTFS = "/srv/rootfs.tar"
-"""Its files, for other programs that have images."""
+"""The image, and its files for other programs that have images."""
+
+TREE = Path(__file__).parents[2]
 
 CGROUPS = "/sys/fs/cgroup/system.slice/pyswarm-cgroup.service/pyswarm"
 WAIT_SECONDS = 300.0

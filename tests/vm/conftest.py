@@ -1,8 +1,11 @@
-"""One virtual machine with Debian, systemd and cgroup v2 alone, on which pyswarm is installed as README tells."""
+"""Virtual machines with Debian, systemd and cgroup v2 alone, on which pyswarm is installed as README tells."""
 
+import compileall
 import sys
 import tempfile
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -10,12 +13,15 @@ from lib import vm_image
 from lib.oci_images import entry, layer_tar, make_image, oci_layout, symlink
 from lib.uml_kernel import library
 from lib.vm_machine import Machine
-from lib.vm_node import ROOTFS, TOOL
+from lib.vm_node import ARCHIVE, ROOTFS, TOOL, TREE
+from lib.vm_pair import CabledMachine, two_machines
 
-TREE = Path(__file__).parents[2]
 TEST_SECONDS = 1200
 """Its system calls are slow, and a busy machine makes it slower still: for what holds, never for how fast."""
-_COMMANDS = ("sh", "sleep", "cat", "echo", "id", "true")
+_COMMANDS = ("sh", "sleep", "cat", "echo", "id", "true", "mkdir", "chmod", "yes", "head", "httpd")
+_MODULES = ("overlay", "bridge", "veth", "vxlan", "nft_chain_nat", "nft_masq", "nft_ct", "nft_compat")
+_OF_THIS_MACHINE = sorted({TREE, Path(sys.base_prefix).resolve()} - {Path("/usr")})
+"""The clone, and the Python it has."""
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
@@ -25,44 +31,65 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
 
 
 @pytest.fixture(scope="session")
-def machine() -> Iterator[Machine]:
-    """It has a cluster of its own and the image `TOOL`."""
-    disk = vm_image.debian()
+def given() -> Iterator[Path]:
+    """A folder with the image `TOOL`, and its files."""
     with tempfile.TemporaryDirectory(prefix="pyswarm-vm-") as folder:
-        own, given = Path(folder, "own"), Path(folder, "given")
-        own.mkdir()
-        given.mkdir()
-        machine = Machine(disk, own)
+        busybox = entry("bin/busybox", Path("/bin/busybox").read_bytes(), mode=0o755)
+        files = layer_tar(busybox, *(symlink(f"bin/{name}", "busybox") for name in _COMMANDS))
+        Path(folder, "tool.tar").write_bytes(oci_layout((TOOL, make_image(files, config={"Env": ["PATH=/bin"]}))))
+        Path(folder, "files.tar").write_bytes(files)
+        yield Path(folder)
+
+
+@pytest.fixture(scope="session")
+def machine(given: Path) -> Iterator[Machine]:
+    """One machine of user-mode Linux. It has a cluster of its own and the image `TOOL`."""
+    disk = vm_image.debian()
+    stand_in = library(Path(vm_image.__file__).with_name("no_nftables.c"), given, "-Wl,-soname,libnftables.so.1")
+    with tempfile.TemporaryDirectory(prefix="pyswarm-vm-") as folder:
+        machine = Machine(disk, Path(folder))
         try:
             machine.switch_on()
-            machine.show(given)
+            for shown in (given, *_OF_THIS_MACHINE):
+                machine.show(shown)
+            machine.shell(f"install -m 755 {stand_in} /usr/local/lib/libnftables.so.1; ldconfig")
             _install(machine, given)
-            files = _files()
-            (given / "tool.tar").write_bytes(oci_layout((TOOL, make_image(files, config={"Env": ["PATH=/bin"]}))))
-            (given / "files.tar").write_bytes(files)
-            machine.check("cp", str(given / "files.tar"), ROOTFS)
             machine.check("pyswarm", "init", "--advertise-addr", vm_image.ADDRESS)
-            machine.check("pyswarm", "image", "load", "-i", str(given / "tool.tar"))
+            machine.check("pyswarm", "image", "load", "-i", ARCHIVE)
             yield machine
         finally:
             machine.cut_power()
 
 
+@pytest.fixture(scope="module")
+def pair(given: Path) -> Iterator[tuple[CabledMachine, CabledMachine]]:
+    """Two machines with Debian's own kernel, which are in no cluster."""
+    for room in ("proto", "cli", "manager", "worker", "agent_runtime"):
+        compileall.compile_dir(TREE / room, quiet=1)  # they cannot keep what they compile
+    with (
+        tempfile.TemporaryDirectory(prefix="pyswarm-vm-") as folder,
+        two_machines(Path(folder), (given, *_OF_THIS_MACHINE)) as machines,
+    ):
+        with ThreadPoolExecutor() as threads:
+            list(threads.map(partial(_install_and_warm, given=given), machines))
+        yield machines
+
+
+def _install_and_warm(machine: Machine, given: Path) -> None:
+    """Reading the daemons' files and the kernel's modules for the first time takes longer than `join` waits."""
+    _install(machine, given)
+    modules = ", ".join(f"pyswarm.{room}.main" for room in ("cli", "manager", "worker", "agent_runtime"))
+    machine.check(f"{TREE}/.venv/bin/python", "-c", f"import {modules}")
+    machine.check("modprobe", "--all", *_MODULES)
+
+
 def _install(machine: Machine, given: Path) -> None:
-    """Do what README tells whoever has built a clone. The clone, and the Python it has, are this machine's."""
-    for folder in {TREE, Path(sys.base_prefix).resolve()} - {Path("/usr")}:
-        machine.show(folder)
-    stand_in = library(Path(vm_image.__file__).with_name("no_nftables.c"), given, "-Wl,-soname,libnftables.so.1")
+    """Do what README tells whoever has built a clone."""
     machine.shell(f"""
         chmod o+x /root # Python may lie below it, and ordinary users get to it
-        install -m 755 {stand_in} /usr/local/lib/libnftables.so.1
-        ldconfig
+        cp {given}/tool.tar {ARCHIVE}
+        cp {given}/files.tar {ROOTFS}
         ln -s {TREE}/.venv/bin/pyswarm* /usr/local/bin/
         install -m 644 {TREE}/deploy/systemd/*.service /etc/systemd/system/
         systemctl daemon-reload
         systemctl --quiet enable pyswarmd""")
-
-
-def _files() -> bytes:
-    busybox = entry("bin/busybox", Path("/bin/busybox").read_bytes(), mode=0o755)
-    return layer_tar(busybox, *(symlink(f"bin/{name}", "busybox") for name in _COMMANDS))
