@@ -5,7 +5,7 @@ Managers tell of each as an endpoint without a service. It is plugged in while t
 
 import asyncio
 import socket
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from contextlib import suppress
 from pathlib import Path
 
@@ -17,7 +17,7 @@ from pyswarm.worker.network.data_path import NAME_SERVER
 from pyswarm.worker.network.node_network import NodeNetwork
 from pyswarm.worker.network.overlay.overlay import Overlay
 from pyswarm.worker.network.views import Changes, Views
-from pyswarm.worker.network.wiring import Wish, free_link
+from pyswarm.worker.network.wiring import Wish, free_link, link_name
 
 
 class Connected:
@@ -36,10 +36,13 @@ class Connected:
         for network_id, view in views.networks.items():
             for endpoint in _by_hand(view.endpoints.values(), views):
                 self._wanted.setdefault(endpoint.container_id, {})[network_id] = endpoint.address
-        for id, plugged in sorted((await self._overlay.plugged()).items()):
+        all_plugged = await self._overlay.plugged()
+        for id, plugged in sorted(all_plugged.items()):
             own = self._wishes[id].places if id in self._wishes else ()
             for network_id in {*plugged} - {place.network_id for place in own} - {*self._wanted.get(id, ())}:
                 await self._disconnect(id, network_id)
+        for wish in list(self._wishes.values()):
+            await self._restore(wish, all_plugged.get(wish.id, ()), views)
         for id in sorted(self._wanted):
             await self._connect(id)
 
@@ -50,6 +53,17 @@ class Connected:
             for endpoint in _by_hand((turn.new for turn in change.endpoints), views):
                 self._wanted.setdefault(endpoint.container_id, {})[change.id] = endpoint.address
                 await self._connect(endpoint.container_id)
+
+    async def _restore(self, wish: Wish, plugged: Collection[str], views: Views) -> None:
+        """Give a container those of its own links that were deleted while no worker ran: the overlay knows of none."""
+        namespace = self._machine.namespace_of(wish.id)
+        for number, place in enumerate(wish.places):
+            is_missing = place.network_id not in plugged and place.network_id in views.networks
+            if is_missing and wish.id in self._wishes and namespaces.is_pinned(namespace):
+                link = link_name(number)
+                await self._overlay.plug(
+                    wish.id, namespace, network_id=place.network_id, address=place.address, link=link
+                )
 
     async def _connect(self, id: str) -> None:
         """Give a container what it lacks of its wanted links, and names if it had no network of its own."""
