@@ -14,7 +14,7 @@ from pyswarm.proto.paths import API_PORT
 _SIOCGIFCONF = 0x8912
 _IFREQ_BYTES = 40
 _INTERFACES_MAX = 1024
-_CONTAINER_INTERFACES = ("pyswarm", "docker", "br-", "veth", "virbr", "cni")
+_CONTAINER_INTERFACES = ("pyswarm", "psw", "docker", "br-", "veth", "virbr", "cni")
 """Interfaces with these prefixes belong to containers: never how other nodes reach this one."""
 
 

@@ -304,11 +304,12 @@ def test_another_host_needs_this_nodes_certificate(pyswarm: Any) -> None:
 ETH0 = InterfaceAddress("eth0", "10.0.0.1")
 LOOPBACK = InterfaceAddress("lo", "127.0.0.1")
 BRIDGE = InterfaceAddress("pyswarm0", "172.30.0.1")
+MESH = InterfaceAddress("pswmesh", "240.0.128.2")
 ETH1 = InterfaceAddress("eth1", "192.168.0.1")
 
 
 def test_the_only_address_is_advertised() -> None:
-    assert advertise_address("", [LOOPBACK, ETH0, BRIDGE]) == "10.0.0.1"
+    assert advertise_address("", [LOOPBACK, ETH0, BRIDGE, MESH]) == "10.0.0.1"
 
 
 @pytest.mark.parametrize(
