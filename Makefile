@@ -52,15 +52,20 @@ test-prerequisites: build
 test: test-prerequisites
 	@$(PY) -m pytest -q $(SIDE_BY_SIDE) tests -m "not long"
 
-# Walks that need a lab of their own, or wait for real timeouts. CI runs them.
+# Tests that need a lab of their own, or wait for real timeouts. CI runs them.
 test-long: test-prerequisites
 	@$(PY) -m pytest -q tests -m long
 
 test-quick: test-prerequisites
-	@$(PY) -m pytest -q $(SIDE_BY_SIDE) tests -m "not kernel and not e2e"
+	@$(PY) -m pytest -q $(SIDE_BY_SIDE) tests -m "not kernel and not e2e and not long"
 
 test-e2e: test-prerequisites
 	@$(PY) -m pytest -q tests/e2e
+
+# The procedures of docs/guides/operating-managers.md after 120 days, on new disks and full ones; needs the git history.
+.PHONY: walks
+walks: test-prerequisites
+	@$(PY) -m pytest -q tests/e2e/walks.py $(OPTIONS)
 
 # Faults against real managers, with the histories of their clients judged. `make test` holds a short run of it.
 ROUNDS ?= 1000

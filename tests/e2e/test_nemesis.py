@@ -17,7 +17,7 @@ from lib.patience import PATIENCE_SECONDS
 SECONDS = 18.0
 
 
-@pytest.mark.parametrize("managers", [3, 5])
+@pytest.mark.parametrize("managers", [3, pytest.param(5, marks=pytest.mark.long)])
 def test_what_clients_are_told_is_linearizable_whatever_happens_to_the_managers(
     managers: int, tmp_path_factory: pytest.TempPathFactory, record_property
 ):

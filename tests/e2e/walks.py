@@ -1,6 +1,6 @@
 """The procedures of docs/guides/operating-managers.md after 120 days without power, on reinstalled disks and full ones.
 
-Each walk has a lab of its own and takes a minute or two, so `make test` leaves them out: `pytest tests/e2e/walks.py`.
+Each walk has a lab of its own and takes a minute or two, so they are a target of their own: `make walks`.
 """
 
 import shutil

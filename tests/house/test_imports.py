@@ -26,6 +26,9 @@ IMPURE = {
 }
 CONTRACTS = tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]["importlinter"]["contracts"]
 PURE_PACKAGES = next(each["source_modules"] for each in CONTRACTS if each["name"] == "Decisions are pure")
+PURE_THEMSELVES = {"pyswarm.agent_runtime.container.life", "pyswarm.worker.supervisor.transitions"}
+"""They name records of modules that also read files, so only the contract on their own imports holds for them."""
+
 PURE_MODULES = (
     "pyswarm.proto.errors",
     "pyswarm.proto.backoff",
@@ -42,7 +45,7 @@ PURE_MODULES = (
 
 def pure_modules() -> list[str]:
     within = [m for m in modules() if any(m == p or m.startswith(p + ".") for p in PURE_PACKAGES)]
-    return sorted({*within, *PURE_MODULES})
+    return sorted({*within, *PURE_MODULES} - PURE_THEMSELVES)
 
 
 def files_importing(*names: str) -> set[Path]:
