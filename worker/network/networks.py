@@ -50,7 +50,7 @@ class Networks:
         self._overlay = Overlay(paths, data_path)
         self._names = Names(paths)
         self._guard = Guard(data_path)
-        self._lookout = Lookout(paths, data_path)
+        self._lookout = Lookout(paths, data_path, on_reached=self._machine.count_reached)
         self._file = ViewFile(paths.network_views_file)
         self._wishes: dict[str, Wish] = {}
         self._connected = Connected(self._machine, self._overlay, self._names, self._wishes)
@@ -62,6 +62,7 @@ class Networks:
         """Go on where the last worker stopped: keep only what `expected` containers have, with their open ports."""
         self._wishes.update({wish.id: wish for wish in expected})
         await self._machine.start({wish.id: ports for wish, ports in expected.items()})
+        await self._machine.count_reached(frozenset())
         await self._following.start()
 
     async def keep(self) -> None:

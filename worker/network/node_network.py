@@ -182,6 +182,11 @@ class NodeNetwork:
         if self._is_started and (changes.shares or changes.mesh_peers or changes.place):
             await self._run(lambda: self._side.mesh.follow(views, changes))
 
+    async def count_reached(self, reached: frozenset[int]) -> None:
+        """Tell the mesh which peers answer through its tunnel. `start` comes first, and forgets it."""
+        if self._is_started:
+            await self._run(lambda: self._side.mesh.count_reached(reached))
+
     def troubles(self) -> tuple[NetworkTrouble, ...]:
         """Return what keeps this node from answering on the published ports of others."""
         return self._side.mesh.troubles if self._is_started else ()

@@ -58,12 +58,15 @@ class Mesh:
         self._views: Views | None = None
         self._in_force: tuple[Picture, Shape] | None = None
         self._is_in_doubt = False
+        self._reached: frozenset[int] | None = None
 
     def converge(self, views: Views) -> None:
         """Compare all there is with `views` and do what differs, interrupting nobody."""
         self._views, self._in_force, self.troubles = views, None, ()
         with self._changing():
             picture = Picture(views.place, self._data_path, can_ipv6=routing_switches.has_ipv6())
+            if self._reached is not None:
+                picture.count_reached(self._reached)
             listed = dumps.tables()
             is_there = self._device.is_there() or any(table in listed for table in rules.TABLES)
             if self._data_path.address and 0 < views.place.number <= NUMBER_MAX:
@@ -98,6 +101,19 @@ class Mesh:
                 self._run(picture.slots.script())
         except (SwarmError, OSError) as error:
             log.warning("the routing mesh cannot count this node's tasks now", reason=str(error))
+
+    def count_reached(self, reached: frozenset[int]) -> None:
+        """Take in which peers answer through the tunnel; until the first call, all count. Fails as `count_own`."""
+        self._reached = reached
+        if self._in_force is None or self._is_in_doubt:
+            return
+        picture, _ = self._in_force
+        try:
+            with self._changing():
+                picture.count_reached(reached)
+                self._run(picture.slots.script())
+        except (SwarmError, OSError) as error:
+            log.warning("the routing mesh cannot heed which nodes answer now", reason=str(error))
 
     def look(self, *, have_rules_changed: bool) -> None:
         """Restore what others have broken, see which ports processes have, and end when the last connection has."""

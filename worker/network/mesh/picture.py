@@ -1,6 +1,8 @@
 """What this node makes of the mesh's view: whom it can reach, what it deals to whom, and what is astray (pure).
 
 The tasks of other nodes count as the managers tell them; this node's own count while their ports are open here.
+A port that this node serves itself is dealt only to peers that are known to be reached: a firewall that keeps the
+tunnel shut must not cost connections that need no tunnel.
 """
 
 from collections import Counter
@@ -48,6 +50,10 @@ class Picture:
         self._mtus: Counter[int] = Counter()
         self._with_ipv6 = 0
         self._taken: frozenset[Port] = frozenset()
+        self._reached: frozenset[int] | None = None
+        """The peers that have answered through the tunnel; None where nobody asks them."""
+        self._holders: dict[tuple[str, int], set[int]] = {}
+        """By protocol and port, the nodes with a share."""
 
     @property
     def has_ipv6(self) -> bool:
@@ -64,7 +70,7 @@ class Picture:
 
     def take(self, shares: Iterable[Turn[Share]], peers: Iterable[Turn[Peer]]) -> Difference:
         """Take in what has changed of the view."""
-        found = Difference([], set(), set(), set())
+        found = _no_difference()
         for old, new in shares:
             share = new or old
             assert share is not None, "a turn is of something"
@@ -80,8 +86,20 @@ class Picture:
 
     def count_own(self, port: Port, tasks: int) -> None:
         """Take in how many tasks have a port open on this node."""
-        if port.family in self._families:
-            self.slots.put(port, self.place.number, tasks)
+        if port.family not in self._families:
+            return
+        had = self.slots.tasks(port, self.place.number)
+        self.slots.put(port, self.place.number, tasks)
+        if self._reached is not None and bool(had) != bool(tasks):
+            for node in sorted(self._holders.get((port.protocol, port.number), set()) - self._reached):
+                self._settle(port.protocol, port.number, node, _no_difference())
+
+    def count_reached(self, reached: frozenset[int]) -> None:
+        """Take in which peers answer through the tunnel. That concerns new connections alone."""
+        before, self._reached = self._reached, reached
+        for node in sorted(self._shares if before is None else before ^ reached):
+            for protocol, port in self._shares.get(node, ()):
+                self._settle(protocol, port, node, _no_difference())
 
     def leave_out(self, listened_on: Collection[tuple[str, int]]) -> set[Port]:
         """Leave these ports to the machine's processes, and no others; return those of which that is news."""
@@ -92,6 +110,8 @@ class Picture:
     def is_astray(self, port: Port, node: int, *, is_connected: bool) -> bool:
         """Whether what was handed to a node is to be dealt anew. A connection stays while the node is there."""
         if self.slots.is_dealt(port) and self.slots.tasks(port, node):
+            return False
+        if self._is_passed_over(port, node) and self._tasks_of(port, node):
             return False
         peer = self.peers.get(node)
         return not is_connected or peer is None or peer.is_down
@@ -116,8 +136,13 @@ class Picture:
     def _note(self, share: Share, *, is_gone: bool) -> None:
         of_node = self._shares.setdefault(share.node_number, {})
         of_node[share.protocol, share.port] = share
+        holders = self._holders.setdefault((share.protocol, share.port), set())
+        holders.add(share.node_number)
         if is_gone:
             del of_node[share.protocol, share.port]
+            holders.remove(share.node_number)
+        if not holders:
+            del self._holders[share.protocol, share.port]
         if not of_node:
             del self._shares[share.node_number]
 
@@ -144,10 +169,13 @@ class Picture:
         """Give another node the slots of a port that it is to have."""
         if not self.place.is_entry or node == self.place.number or protocol not in PROTOCOLS:
             return
-        share = self._shares.get(node, {}).get((protocol, number)) if node in self.peers else None
         for family in self._families:
             port = Port(family, protocol, number)
-            tasks = share.tasks if share is not None and (family == IPV4 or share.has_ipv6) else 0
+            tasks = self._tasks_of(port, node)
+            if self._is_passed_over(port, node):
+                if not tasks:
+                    found.given_up.add(port)  # it may have been handed something before it was passed over
+                tasks = 0
             if tasks == self.slots.tasks(port, node):
                 continue
             if not tasks:
@@ -155,3 +183,16 @@ class Picture:
             elif not self.slots.has_others(port):
                 found.begun.add(port)
             self.slots.put(port, node, tasks)
+
+    def _tasks_of(self, port: Port, node: int) -> int:
+        """Return how many tasks another node has for a port, if the tunnel can lead there."""
+        share = self._shares.get(node, {}).get((port.protocol, port.number)) if node in self.peers else None
+        return share.tasks if share is not None and (port.family == IPV4 or share.has_ipv6) else 0
+
+    def _is_passed_over(self, port: Port, node: int) -> bool:
+        is_doubted = self._reached is not None and node not in self._reached
+        return is_doubted and self.slots.tasks(port, self.place.number) > 0
+
+
+def _no_difference() -> Difference:
+    return Difference([], set(), set(), set())

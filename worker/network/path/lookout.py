@@ -7,6 +7,7 @@ kernel compute them for that tunnel. That costs much throughput, so it is undone
 import asyncio
 import errno
 import socket
+from collections.abc import Awaitable, Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from functools import partial
@@ -33,9 +34,21 @@ _LOST = (errno.EAGAIN, errno.ENOBUFS)
 
 
 class Lookout:
-    """Made in the machine's network namespace."""
+    """Made in the machine's network namespace.
 
-    def __init__(self, paths: NodePaths, data_path: DataPath, *, clock: Clock = SYSTEM_CLOCK) -> None:
+    `on_reached` is told the numbers of the peers to which the mesh's tunnel is open, whenever they are others.
+    """
+
+    def __init__(
+        self,
+        paths: NodePaths,
+        data_path: DataPath,
+        *,
+        on_reached: Callable[[frozenset[int]], Awaitable[None]] | None = None,
+        clock: Clock = SYSTEM_CLOCK,
+    ) -> None:
+        self._on_reached = on_reached
+        self._reached: frozenset[int] = frozenset()
         self._paths = paths
         self._data_path = data_path
         self._clock = clock
@@ -92,6 +105,9 @@ class Lookout:
                 probe = Probe(kind, self._views.place.number, way.number)
                 self._send(way.tunnel, probe, self._rounds.target_of(way).full_bytes)
         self._tell()
+        if self._on_reached is not None and self._rounds.reached_in_mesh != self._reached:
+            self._reached = frozenset(self._rounds.reached_in_mesh)
+            await self._on_reached(self._reached)
 
     def troubles(self) -> tuple[NetworkTrouble, ...]:
         return self._troubles

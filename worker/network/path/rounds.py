@@ -120,6 +120,8 @@ class Rounds:
         self._tickets = count(1)
         self.faults: dict[Way, Verdict] = {}
         """The last verdict of each way that is not open."""
+        self.reached_in_mesh: set[int] = set()
+        """The peers whose last verdict in the mesh's tunnel was that it is open, also if nobody probes them now."""
 
     def want(self, ways: Mapping[Way, Target], now: float) -> None:
         """Look after these ways from now on. What was known of one that leads elsewhere now is forgotten."""
@@ -189,6 +191,10 @@ class Rounds:
             self.faults.pop(way, None)
         elif verdict is not None:
             self.faults[way] = verdict
+        if way.tunnel is Tunnel.MESH and verdict is Verdict.OPEN:
+            self.reached_in_mesh.add(way.number)
+        elif way.tunnel is Tunnel.MESH and verdict is not None:
+            self.reached_in_mesh.discard(way.number)
 
     def _patience(self) -> float:
         """Return how many attempts a round has."""

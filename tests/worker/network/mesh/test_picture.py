@@ -13,7 +13,7 @@ from pyswarm.worker.network.machine.ports import Port
 from pyswarm.worker.network.mesh.picture import Picture
 from pyswarm.worker.network.mesh.rules import table_of
 from pyswarm.worker.network.mesh.ways import NUMBER_MAX, ends_of, way
-from pyswarm.worker.network.views import News, Views, after
+from pyswarm.worker.network.views import News, Turn, Views, after
 
 OWN = 1
 
@@ -59,6 +59,30 @@ class Tables:
 
 def peer(number: int, mtu: int = 1500) -> Peer:
     return Peer(number, f"n{number}", f"10.0.{number // 256}.{number % 256}", mtu)
+
+
+def test_a_port_that_is_served_here_is_dealt_only_to_peers_that_are_reached():
+    entry, port = Entry(), Port(IPV4, "tcp", 80)
+
+    def dealt() -> list[int]:
+        return sorted(entry.tables.run(entry.picture.slots.script()).dealt(80))
+
+    entry.picture.count_reached(frozenset())
+    shares = tuple(Share("tcp", 80, node, 1) for node in (2, 3))
+    entry.tables.run(entry.tell(MeshNews(is_whole=True, shares=shares, peers=(peer(2), peer(3)))))
+    assert dealt() == [2, 3], "without a task of its own there is nothing to lose"
+    entry.picture.count_own(port, 1)
+    assert dealt() == [], "its own rules alone"
+    assert not entry.picture.is_astray(port, 2, is_connected=False), "what goes there already stays"
+    entry.picture.count_reached(frozenset({2}))
+    assert dealt() == [OWN, 2]
+    entry.picture.count_reached(frozenset({3}))
+    assert dealt() == [OWN, 3]
+    entry.picture.count_own(port, 0)
+    assert dealt() == [2, 3]
+    entry.picture.count_own(port, 1)
+    assert entry.picture.take([Turn(shares[0], None)], []).given_up == {port}
+    assert entry.picture.is_astray(port, 2, is_connected=False)
 
 
 _PORTS, _NODES = st.integers(80, 82), st.integers(1, 4)

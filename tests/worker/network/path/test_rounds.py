@@ -58,6 +58,16 @@ def test_a_peer_that_is_down_has_left_the_views_before_it_is_accused():
     assert rounds.faults == {}
 
 
+def test_a_peer_in_the_mesh_counts_as_reached_from_its_answers_until_a_fault_is_found():
+    rounds = Rounds()
+    rounds.want({Way(Tunnel.MESH, 2): Target(peer(2), 1450), Way(Tunnel.OVERLAY, 3): Target(peer(3), 1450)}, 0.0)
+    reached = []
+    for seconds, passing in ((range(4), ()), (range(4, 8), Kind), (range(8, 40), ()), (range(40, 90), ())):
+        play(rounds, seconds, lambda _, passing=passing: set(passing))
+        reached.append(sorted(rounds.reached_in_mesh))
+    assert reached == [[], [2], [2], []]
+
+
 def test_a_node_that_was_frozen_accuses_nobody():
     rounds = rounds_of(2)
     play(rounds, range(0, 5000, 1000), lambda _: ())
