@@ -67,6 +67,11 @@ test-e2e: test-prerequisites
 walks: test-prerequisites
 	@$(PY) -m pytest -q tests/e2e/walks.py $(OPTIONS)
 
+# A lab of the last release, built from the repository's history, is upgraded node by node under load.
+.PHONY: test-upgrade
+test-upgrade: test-prerequisites
+	@$(PY) -m pytest -q tests/e2e/upgrade.py
+
 # Faults against real managers, with the histories of their clients judged. `make test` holds a short run of it.
 ROUNDS ?= 1000
 JOBS ?= 4

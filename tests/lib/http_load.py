@@ -4,7 +4,7 @@
 
 A request goes to the next address and, when that refuses or breaks off, to the ones after it; it has failed when
 none of them served it, and is reported with what each of them did and when, in seconds since the start. At most 50
-requests a second, for at most five minutes.
+requests a second, for at most five minutes. "passed_on" lists the refusals of requests that a later address served.
 """
 
 import http.client
@@ -23,6 +23,7 @@ def main(port: int, addresses: list[str]) -> None:
     signal.signal(signal.SIGTERM, lambda *_: stopped.append(True))
     requests = 0
     failed: list[list[str]] = []
+    passed_on: list[str] = []
     pages: Counter[str] = Counter()
     print("started", flush=True)
     start = time.monotonic()
@@ -33,13 +34,14 @@ def main(port: int, addresses: list[str]) -> None:
         for address in addresses[turn:] + addresses[:turn]:
             try:
                 pages[_page(address, port)] += 1
+                passed_on += refusals
                 break
             except (OSError, http.client.HTTPException) as error:
                 refusals.append(f"{time.monotonic() - start:.3f} {address}: {error!r}")
         else:
             failed.append(refusals)
         time.sleep(PAUSE_SECONDS)
-    print(json.dumps({"requests": requests, "failed": failed, "pages": pages}), flush=True)
+    print(json.dumps({"requests": requests, "failed": failed, "passed_on": passed_on, "pages": pages}), flush=True)
 
 
 def _page(address: str, port: int) -> str:

@@ -1,0 +1,55 @@
+"""A released version beside the present one: built from the repository's history, and installed on a lab's hosts.
+
+Both share this environment's libraries, so nothing is fetched. A host finds its code through a link on PYTHONPATH,
+which an upgrade turns to the present version under the running daemons, as `git pull` does.
+"""
+
+import subprocess
+import sys
+from pathlib import Path
+
+from pyswarm.deploy.lab.machine import LabHost
+
+REPOSITORY = Path(__file__).resolve().parents[2]
+_ROOMS = ("proto", "cli", "manager", "worker", "agent_runtime", "deploy")
+_COMMAND_LINE = "from pyswarm.manager.cli.main import main; main()"
+"""As the console script of every version begins."""
+
+
+def is_in_history(commit: str) -> bool:
+    """A shallow clone, or sources without git, may lack it."""
+    asked = ["git", "-C", str(REPOSITORY), "cat-file", "-e", commit]
+    return subprocess.run(asked, capture_output=True, check=False).returncode == 0
+
+
+def built(commit: str, folder: Path) -> Path:
+    """Build the version of this commit in an empty folder, and return its entry for PYTHONPATH."""
+    archive = subprocess.run(["git", "-C", str(REPOSITORY), "archive", commit], capture_output=True, check=True)
+    subprocess.run(["tar", "-xf", "-", "-C", str(folder)], input=archive.stdout, check=True)
+    rooms = [room for room in _ROOMS if (folder / room).is_dir()]
+    for step in (["proto/generate.py"], ["setup.py", "-q", "build_ext", "-i"], ["-m", "compileall", "-q", *rooms]):
+        subprocess.run([sys.executable, *step], cwd=folder, check=True)
+    return importable(folder, folder / "importable")
+
+
+def importable(sources: Path, folder: Path) -> Path:
+    """Make `folder` an entry for PYTHONPATH under which `pyswarm` is these sources and nothing else; return it."""
+    (folder / "pyswarm").mkdir(parents=True)
+    (folder / "pyswarm/__init__.py").touch()
+    for room in _ROOMS:
+        if (sources / room).is_dir():
+            (folder / "pyswarm" / room).symlink_to(sources / room)
+    return folder
+
+
+def install(version: Path, host: LabHost) -> None:
+    """Have the host's daemons be of this version from their next start on. The first call comes before its boot."""
+    host.state.mkdir(parents=True, exist_ok=True)
+    aside = host.state / "installed.new"
+    aside.symlink_to(version)
+    host.extra_environment["PYTHONPATH"] = str(aside.rename(host.state / "installed"))
+
+
+def command_line(version: Path) -> tuple[str, ...]:
+    """Return what stands for `pyswarm` of this version, whichever the host has."""
+    return ("env", f"PYTHONPATH={version}", sys.executable, "-c", _COMMAND_LINE)
