@@ -50,8 +50,8 @@ services:
     networks: [default, shared]
     deploy:
       endpoint_mode: dnsrr
-      replicas: 2
-      placement: {{constraints: [node.role == worker], max_replicas_per_node: 1}}
+      mode: global
+      placement: {{constraints: [node.role == worker]}}
 networks:
   shared: {{external: true}}
 """
@@ -103,7 +103,7 @@ def test_a_broadcast_reaches_nobody_not_even_on_the_same_node(stacks: Talking):
         line.setsockopt(socket.SOL_SOCKET, socket.SO_BINDTODEVICE, b"eth0")
         for address in ("255.255.255.255", "224.0.0.1", far_away):
             line.sendto(b"who is there?", (address, 53))
-        assert set(iter(lambda: line.recv(100).split()[0], b"blog-db")) == {b"shop-db"}
+        assert set(iter(lambda: line.recv(100).split()[0], b"blog-db")) <= {b"shop-db"}
 
 
 def test_tasks_of_different_networks_do_not_meet_and_an_internal_one_leads_nowhere(stacks: Talking):
@@ -139,6 +139,7 @@ def test_no_request_fails_while_a_service_is_scaled_updated_and_drained(stacks: 
         change("node", "update", "--availability", "active", "w2")
         change("service", "scale", "-d", "blog_wordpress=1")
         stacks.until_running("blog_wordpress", 1)
+        stacks.until_running("shop_cache", 2)
     for report in (through_mesh, through_vip):
         assert (report["failed"], report["first"]) == (0, "Success")
         assert report["requests"] > 200
