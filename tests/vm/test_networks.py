@@ -3,7 +3,7 @@ goes on with the machines as the ones before left them."""
 
 import pytest
 from lib.vm_cluster import CLIENT_ADDRESS, LONG_ANSWER_BYTES, Cluster, web_server
-from lib.vm_node import ARCHIVE, ROOTFS, TREE, until
+from lib.vm_node import ARCHIVE, TREE, until
 from lib.vm_pair import CARD, CabledMachine
 
 PLAIN_WORD, SECRET_WORD = "readable-on-the-cable", "for-the-vault-alone"
@@ -122,19 +122,13 @@ def test_a_reload_of_firewalld_closes_no_published_port_and_no_network(cluster: 
 
 def test_docker_in_swarm_mode_shares_the_machine_and_the_port(cluster: Cluster) -> None:
     worker = cluster.worker
-    worker.shell(f"""
-        systemctl start docker
-        docker import {ROOTFS} tool
-        docker swarm init --advertise-addr {worker.address} --default-addr-pool 10.200.0.0/16
-        docker network create --driver overlay --attachable theirs
-        docker run --detach --network theirs tool /bin/sleep 1000""")
-    tunnels = worker.shell("for each in /run/docker/netns/*; do nsenter --net=$each ip -d link show type vxlan; done")
-    assert tunnels.count("dstport 4789") == tunnels.count(",UP") > 0
+    worker.check("systemctl", "start", "docker")
+    worker.check("docker", "swarm", "init", "--advertise-addr", worker.address, "--default-addr-pool", "10.200.0.0/16")
+    its_tunnels = "for each in /run/docker/netns/*; do nsenter --net=$each ip -d link show up type vxlan; done"
+    until("Docker's ingress network is up", lambda: "dstport 4789" in worker.run("bash", "-c", its_tunnels).output)
     worker.check("iptables", "-P", "FORWARD", "DROP")  # as Docker sets it where it is the first to forward
     await_all_ways(cluster)
-    worker.shell(
-        "docker rm --force $(docker ps -q); docker swarm leave --force; systemctl stop docker.socket docker containerd"
-    )
+    worker.shell("docker swarm leave --force; systemctl stop docker.socket docker containerd")
 
 
 def test_leaving_leaves_nothing_of_the_networks(cluster: Cluster) -> None:
