@@ -14,9 +14,12 @@ from pyswarm.proto.errors import Internal
 from pyswarm.proto.log import get_logger
 from pyswarm.proto.model.network_views import Peer
 from pyswarm.proto.model.networks import DataPath
+from pyswarm.worker.network import dumps
+from pyswarm.worker.network.looking import keep_looking
 from pyswarm.worker.network.nft import PacketFilter
 from pyswarm.worker.network.path import guard_rules
-from pyswarm.worker.network.path.guard_rules import REMOVAL, TABLE, Address, Ports
+from pyswarm.worker.network.path.guard_rules import TABLE, Address, Ports
+from pyswarm.worker.network.scripts import removal
 from pyswarm.worker.network.views import Changes, Views
 
 log = get_logger(__name__)
@@ -47,12 +50,7 @@ class Guard:
 
     async def keep(self) -> None:
         """Have the rules be there until cancelled: who loads a firewall's own ones anew may remove all others."""
-        while True:
-            await asyncio.sleep(LOOK_SECONDS)
-            try:
-                await self.look()
-            except (Internal, OSError) as error:
-                log.warning("the rules for the data path port cannot be looked at or restored now", reason=str(error))
+        await keep_looking(self.look, seconds=LOOK_SECONDS, at="the rules for the data path port")
 
     async def look(self) -> None:
         """Restore what others have changed, and remove a table that has no peers any more."""
@@ -115,9 +113,9 @@ class Guard:
 
     def _compare(self) -> bool:
         """Do what differs between the kernel's table and the wanted one; return whether anything did."""
-        is_there = f"table {TABLE}" in self._filter.run("list tables inet").splitlines()
+        is_there = TABLE in dumps.tables()
         if self._ports is None:
-            scripts = [REMOVAL] if is_there else []
+            scripts = [removal(TABLE)] if is_there else []
         else:
             listing = self._filter.run(f"list table {TABLE}") if is_there else ""
             present = guard_rules.addresses_in(listing)

@@ -13,11 +13,12 @@ from itertools import islice
 
 from msgspec import Struct
 
+from pyswarm.worker.network import scripts
 from pyswarm.worker.network.data_path import ENCRYPTED_VNI, MESH_VNI, OVERLAY_VNI
 from pyswarm.worker.network.machine.plan import BRIDGE
+from pyswarm.worker.network.scripts import Table
 
-TABLE = "inet pyswarm_guard"
-REMOVAL = f"add table {TABLE}\ndelete table {TABLE}\n"
+TABLE = Table("inet", "pyswarm_guard")
 
 Address = IPv4Address | IPv6Address
 
@@ -65,11 +66,9 @@ def elements(verb: str, addresses: Iterable[Address]) -> Iterable[str]:
     """Yield the scripts that `add` or `delete` these peers' addresses."""
     left = iter(addresses)
     while part := list(islice(left, _ELEMENTS_AT_ONCE)):
-        by_version = {version: [str(each) for each in part if each.version == version] for version in (4, 6)}
         yield "".join(
-            f"{verb} element {TABLE} peers{version} {{ {', '.join(found)} }}\n"
-            for version, found in by_version.items()
-            if found
+            scripts.elements(verb, TABLE, f"peers{version}", (str(each) for each in part if each.version == version))
+            for version in (4, 6)
         )
 
 

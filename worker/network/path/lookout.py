@@ -18,6 +18,7 @@ from pyswarm.proto.model.network_views import Peer
 from pyswarm.proto.model.networks import DataPath, NetworkTrouble
 from pyswarm.proto.paths import NodePaths
 from pyswarm.worker.network import namespaces
+from pyswarm.worker.network.looking import keep_looking
 from pyswarm.worker.network.path import findings
 from pyswarm.worker.network.path.findings import Fault
 from pyswarm.worker.network.path.probes import Probe
@@ -79,11 +80,12 @@ class Lookout:
 
     async def keep(self) -> None:
         """Look at the peers until cancelled."""
-        while True:
-            if not self._tunnels:
-                await self._has_news.wait()
-            await self.look()
-            await asyncio.sleep(LOOK_SECONDS)
+        await keep_looking(self._look_once_there_are_peers, seconds=LOOK_SECONDS, at="the way to other nodes")
+
+    async def _look_once_there_are_peers(self) -> None:
+        if not self._tunnels:
+            await self._has_news.wait()
+        await self.look()
 
     async def look(self) -> None:
         """Take in what has come, send the probes that are due, and judge."""

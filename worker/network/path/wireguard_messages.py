@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 from pyswarm.proto.model.network_views import Peer
 from pyswarm.worker.network.data_path import stand_in
-from pyswarm.worker.network.netlink import aligned, attribute, attributes, nested
+from pyswarm.worker.network.netlink import aligned, attribute, attributes, nested, text
 from pyswarm.worker.network.rtnetlink import wire
 
 CONTROLLER = 0x10
@@ -57,7 +57,7 @@ def partner_of(peer: Peer, port: int) -> Partner | None:
 
 
 def get_family() -> bytes:
-    return _HEAD.pack(_GET_FAMILY, _VERSION) + wire.text(_FAMILY_NAME, "wireguard")
+    return _HEAD.pack(_GET_FAMILY, _VERSION) + text(_FAMILY_NAME, "wireguard")
 
 
 def decode_family(body: bytes) -> int:
@@ -65,7 +65,7 @@ def decode_family(body: bytes) -> int:
 
 
 def get_device(name: str) -> bytes:
-    return _HEAD.pack(_GET_DEVICE, _VERSION) + wire.text(_NAME, name)
+    return _HEAD.pack(_GET_DEVICE, _VERSION) + text(_NAME, name)
 
 
 def set_device(name: str, *, private_key: bytes, port: int) -> bytes:
@@ -97,7 +97,7 @@ def decode_device(bodies: Iterable[bytes]) -> Device:
 
 
 def _setting(name: str, *settings: bytes) -> bytes:
-    return _HEAD.pack(_SET_DEVICE, _VERSION) + wire.text(_NAME, name) + b"".join(settings)
+    return _HEAD.pack(_SET_DEVICE, _VERSION) + text(_NAME, name) + b"".join(settings)
 
 
 def _partner(partner: Partner) -> bytes:

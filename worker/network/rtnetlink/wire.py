@@ -5,7 +5,6 @@ import struct
 from ipaddress import IPv6Address
 
 from pyswarm.worker.network.netlink import attribute
-from pyswarm.worker.network.netlink import text as text
 
 Request = tuple[int, int, bytes]
 """(message type, flags, body) of a request."""
