@@ -45,6 +45,11 @@ services:
     hostname: shop-db
     networks: [shared]
     deploy: {{placement: {{constraints: [node.hostname == w1]}}}}
+  picky:
+    image: {talker.IMAGE}
+    command: sh -c 'mkdir /www; echo picky > /www/index.html; exec httpd -f -h /www -p $$(hostname -i):80'
+    ports: ["{PORT + 1}:80"]
+    stop_signal: SIGKILL
   cache:
     image: {talker.IMAGE}
     networks: [default, shared]
@@ -56,7 +61,7 @@ networks:
   shared: {{external: true}}
 """
 
-REPLICAS = {"blog_wordpress": 1, "blog_db": 1, "blog_backup": 1, "shop_db": 1, "shop_cache": 2}
+REPLICAS = {"blog_wordpress": 1, "blog_db": 1, "blog_backup": 1, "shop_db": 1, "shop_cache": 2, "shop_picky": 1}
 
 
 @pytest.fixture(scope="module")
@@ -121,6 +126,11 @@ def test_tasks_of_different_networks_do_not_meet_and_an_internal_one_leads_nowhe
 def test_every_node_answers_on_a_published_port_and_the_task_sees_the_client(stacks: Talking, kind: str):
     assert stacks.seen_as(kind, *stacks.lab.hosts) == [GATEWAY] * 5
     assert stacks.seen_as(kind, "m1", "m2", own_port=40_000) == [GATEWAY] * 2, "as load balancers use one port"
+
+
+def test_a_published_port_reaches_a_program_that_listens_on_its_host_name_alone(stacks: Talking):
+    nodes = [f"{host.address}:{PORT + 1}" for host in stacks.lab.hosts.values()]
+    assert stacks.pages(stacks.one_of("shop_cache"), "picky", *nodes) == ["picky"] * 6
 
 
 def test_no_request_fails_while_a_service_is_scaled_updated_and_drained(stacks: Talking):

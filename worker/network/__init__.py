@@ -9,8 +9,9 @@ then whether others have broken anything (`looking.py`).
     overlay/    one namespace that routes all networks and deals out virtual addresses
     path/       the way to other nodes: who may send, encryption, whether peers are heard
 
-`wiring.py` decides which links a container gets, `connected.py` makes those that are added by hand, and `data_path.py`
-and `tunnel.py` are what overlay and mesh share. The other modules talk to the kernel and decide nothing:
+`wiring.py` decides which links a container gets, `connected.py` makes those that are added by hand, `own_name.py` leads
+published ports to its first address, and `data_path.py` and `tunnel.py` are what overlay and mesh share.
+The other modules talk to the kernel and decide nothing:
 
     namespaces.py                              network namespaces
     rtnetlink/, routes.py                      links, addresses, neighbours, routes

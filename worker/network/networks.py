@@ -21,6 +21,7 @@ from pyswarm.worker.network.connected import Connected
 from pyswarm.worker.network.following import Following
 from pyswarm.worker.network.node_network import Joining, NodeNetwork, Ports
 from pyswarm.worker.network.overlay.overlay import Overlay
+from pyswarm.worker.network.own_name import lead_ports_to
 from pyswarm.worker.network.path.guard import Guard
 from pyswarm.worker.network.path.lookout import Lookout
 from pyswarm.worker.network.view_file import ViewFile
@@ -111,6 +112,10 @@ class Networks:
                 wish.id, attached.namespace, network_id=place.network_id, address=place.address, link=link_name(number)
             )
         first = wish.places[0].address
+        if wish.publishes:
+            await asyncio.to_thread(
+                lead_ports_to, first, namespace=attached.namespace, link=joining.link, on_link=attached.address
+            )
         await self._names.admit(
             wish.id, attached.namespace, address=first, dns_servers=wish.dns_servers, dns_search=wish.dns_search
         )
