@@ -4,7 +4,6 @@ import asyncio
 import os
 from collections.abc import AsyncIterator, Callable
 from contextlib import aclosing
-from importlib.metadata import PackageNotFoundError, version
 from typing import Any
 
 import grpc
@@ -30,6 +29,7 @@ from pyswarm.proto.log import get_logger
 from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.proto.v1 import runtime_pb2_grpc as rpc
 from pyswarm.proto.v1 import types_pb2 as types
+from pyswarm.proto.version import VERSION
 
 log = get_logger(__name__)
 
@@ -64,7 +64,7 @@ class RuntimeService(rpc.RuntimeServicer):
 
     async def GetVersion(self, request: pb.GetVersionRequest, context: Any) -> pb.RuntimeVersion:
         return pb.RuntimeVersion(
-            version=_version(),
+            version=VERSION,
             cgroup_version=self._cgroup_version,
             kernel=os.uname().release,
             capacity=types.Resources(
@@ -294,10 +294,3 @@ async def _feed(session: ExecSession | Attachment, inputs: AsyncIterator[pb.Exec
         await session.feed(inputs)
     except (SwarmError, grpc.RpcError, OSError) as error:
         log.info("the input of a process ended early", error=error)
-
-
-def _version() -> str:
-    try:
-        return version("pyswarm-cluster")
-    except PackageNotFoundError:
-        return "unknown"

@@ -1,8 +1,5 @@
-"""The version of this build, as the package metadata has it."""
+"""The version of this build. A test holds it equal to the package's: looking that up costs each daemon a megabyte."""
 
-from importlib.metadata import PackageNotFoundError, version
+from typing import Final
 
-try:
-    VERSION = version("pyswarm-cluster")
-except PackageNotFoundError:  # a source tree that was never installed
-    VERSION = "0.0.0+source"
+VERSION: Final = "0.1.0"

@@ -21,7 +21,6 @@ import msgspec
 from pyswarm.proto.clock import SYSTEM_CLOCK, Clock
 from pyswarm.proto.codec.errors import to_status
 from pyswarm.proto.errors import FailedPrecondition, Internal, NodeRemoved, PermissionDenied, SwarmError
-from pyswarm.proto.identity import expiry_of, identity_of, issued_at_of
 from pyswarm.proto.log import get_logger
 from pyswarm.proto.model.states import Role
 from pyswarm.proto.rpc.access import rule_of
@@ -136,6 +135,9 @@ class Gate(grpc.aio.ServerInterceptor):  # type: ignore[type-arg]
         certificates = context.auth_context().get("x509_pem_cert")
         if not certificates:
             raise PermissionDenied("the caller shows no certificate")
+        # Not with the other imports: the runtime sees no certificate, and the library takes 3 MB.
+        from pyswarm.proto.identity import expiry_of, identity_of, issued_at_of
+
         identity = identity_of(certificates[0])
         shown = Caller(
             identity.node_id,

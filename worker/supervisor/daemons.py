@@ -49,6 +49,9 @@ _MEMORY = {"MALLOC_MMAP_THRESHOLD_": str(2 << 20), "MALLOC_TRIM_THRESHOLD_": str
 """mallopt(3): keep up to 4 MiB that were freed. By itself the C library gives the memory of each large message back to
 the kernel, and to get it again, page by page, takes thirty times as long as to write the message."""
 
+_SPARING = {"MALLOC_ARENA_MAX": "1", "PYTHONNODEBUGRANGES": "1"}
+"""One heap for all threads, which take turns in Python anyway, and no columns in tracebacks: 8 MiB less on a node."""
+
 
 class Daemon:
     """`start` begins keeping it running, `stop` ends both. The process outlives this object: the next one adopts it."""
@@ -200,7 +203,7 @@ class Daemon:
                 stdout=output,
                 stderr=output,
                 cwd="/",
-                env={**_MEMORY, **os.environ, "PYTHONUNBUFFERED": "1"},
+                env={**_MEMORY, **_SPARING, **os.environ, "PYTHONUNBUFFERED": "1"},
                 start_new_session=True,
             )
         # Reaped through the pidfd; Popen must not try it too.
