@@ -72,7 +72,7 @@ class Machine:
         assert self._agent is not None
         deadline = time.monotonic() + BOOT_SECONDS
         while True:
-            with suppress(TimeoutError):
+            with suppress(TimeoutError, ConnectionError):
                 self._agent.synchronize(1.0)
                 return
             if self._process.poll() is not None:

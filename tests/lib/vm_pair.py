@@ -56,7 +56,9 @@ class CabledMachine(Machine):
             "qemu-system-x86_64", "-nodefaults", "-no-user-config", "-display", "none", "-m", _MEMORY,
             "-accel", "tcg", "-cpu", "Westmere",
             "-kernel", str(kernel), "-initrd", str(initrd), "-append", _KERNEL_WORDS,
-            "-drive", f"file={self._disk},format=raw,if=virtio,snapshot=on", "-device", "virtio-rng-pci",
+            # Nobody writes to the disk, but user-mode Linux locks it in a way that QEMU takes for a writer's.
+            "-drive", f"file={self._disk},format=raw,if=virtio,snapshot=on,file.locking=off",
+            "-device", "virtio-rng-pci",
             "-chardev", "file,id=console,path=/dev/stdout,append=on", "-serial", "chardev:console",
             "-chardev", f"socket,id=commands,fd={line}", "-serial", "chardev:commands",
             "-netdev", f"socket,id=cable,fd={cable}",
