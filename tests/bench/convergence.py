@@ -1,10 +1,11 @@
 """From `service create` to all replicas running, on a node that is a whole cluster: ours and Docker Swarm's.
 
-    python tests/bench/convergence.py [--replicas 10,50] [--rounds 3]
+    python tests/bench/convergence.py [--replicas 10,50] [--rounds 3] [--network]
 
-Both run the same image, already there, without published ports. Both are asked and looked at through their APIs, on
-connections that stay open: no command line is part of the times, and none takes the processors from the daemons. Rounds
-of the two alternate; the figures are medians. Prints a table, and as its last line one JSON object.
+Both run the same image, already there, without published ports; with `--network` on an overlay network, where Docker's
+service has no virtual address, because that takes IPVS. Both are asked and looked at through their APIs, on connections
+that stay open: no command line is part of the times, and none takes the processors from the daemons. Rounds of the two
+alternate; the figures are medians. Prints a table, and as its last line one JSON object.
 """
 
 import argparse
@@ -27,6 +28,7 @@ from lib.docker_swarm import DockerSwarm
 from pyswarm.deploy.lab import demo, images
 from pyswarm.deploy.lab.lab import Lab, running_lab
 from pyswarm.proto.codec.messages import to_message
+from pyswarm.proto.model.networks import NetworkReference
 from pyswarm.proto.model.spec import ContainerSpec, ReplicatedMode, ServiceMode, ServiceSpec, TaskSpec
 from pyswarm.proto.rpc.client import open_unix_channel
 from pyswarm.proto.v1 import control_pb2 as pb
@@ -40,7 +42,8 @@ PATIENCE_SECONDS = 180.0
 class Ours:
     """A cluster of one node, driven through the control API of its manager."""
 
-    def __init__(self, lab: Lab, control: Any) -> None:
+    def __init__(self, lab: Lab, control: Any, network: str) -> None:
+        self._networks = (NetworkReference(network_name=network),) if network else ()
         self._lab = lab
         self._containers = lab.host("m1").state / "var/lib/pyswarm/runtime/containers"
         self._control = control
@@ -49,7 +52,7 @@ class Ours:
         """Create a service; return the seconds until all its replicas run. Removes it again."""
         spec = ServiceSpec(
             name=f"bench-{replicas}",
-            task_template=TaskSpec(container_spec=ContainerSpec(image=image)),
+            task_template=TaskSpec(container_spec=ContainerSpec(image=image), networks=self._networks),
             mode=ServiceMode(replicated=ReplicatedMode(replicas=replicas)),
         )
         request = pb.CreateServiceRequest(spec=to_message(spec, types_pb2.ServiceSpec))
@@ -74,23 +77,30 @@ class Ours:
         raise RuntimeError("the manager ended the watch")
 
 
-async def measure(stack: AsyncExitStack, folder: Path, counts: list[int], rounds: int) -> dict[str, float]:
+async def measure(
+    stack: AsyncExitStack, folder: Path, counts: list[int], rounds: int, network: str
+) -> dict[str, float]:
     lab = stack.enter_context(running_lab("convergence", managers=1, workers=0, labs=folder / "labs"))
     image = demo.push_web_image(lab, "1")
     channel = await stack.enter_async_context(open_unix_channel(lab.host("m1").manager_socket))
-    ours = Ours(lab, control_pb2_grpc.ControlStub(channel))
+    ours = Ours(lab, control_pb2_grpc.ControlStub(channel), network)
     home = folder / "docker"
     home.mkdir()
     swarm = DockerSwarm(home, f"pyswarm-bench-swarm-{os.getpid()}")
     stack.callback(swarm.close)
     swarm.import_image(images.web_image("1").layer, ENTRYPOINT, "web:1")
+    if network:
+        lab.manager_command("network", "create", network)
+        swarm.docker("network", "create", "--driver", "overlay", network)
     await ours.converge(image, 1)  # the image is pulled and unpacked
-    swarm.converge("web:1", 1)
+    swarm.converge("web:1", 1, network)
     figures: dict[str, float] = {}
     print(f"{'replicas':>8} {'pyswarm s':>10} {'swarm s':>9} {'ratio':>7}  target")
     for replicas in counts:
         # One at a time on purpose: nothing of ours runs while Swarm is measured.
-        pairs = [(await ours.converge(image, replicas), swarm.converge("web:1", replicas)) for _ in range(rounds)]
+        pairs = [
+            (await ours.converge(image, replicas), swarm.converge("web:1", replicas, network)) for _ in range(rounds)
+        ]
         mine, theirs = (statistics.median(times) for times in zip(*pairs, strict=True))
         print(f"{replicas:8} {mine:10.2f} {theirs:9.2f} {mine / theirs:7.3f}  <= {TARGET:g}", flush=True)
         figures[f"p2_vs_swarm_{replicas}"] = round(mine / theirs, 3)
@@ -99,21 +109,22 @@ async def measure(stack: AsyncExitStack, folder: Path, counts: list[int], rounds
     return figures
 
 
-async def run(counts: list[int], rounds: int) -> dict[str, float]:
+async def run(counts: list[int], rounds: int, network: str) -> dict[str, float]:
     async with AsyncExitStack() as stack:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="cv-")))
-        return await measure(stack, folder, counts, rounds)
+        return await measure(stack, folder, counts, rounds, network)
 
 
 def main() -> None:
     options = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     options.add_argument("--replicas", default="10,50", help="how many, comma-separated (10,50)")
     options.add_argument("--rounds", type=int, default=3)
+    options.add_argument("--network", action="store_const", const="bench", default="", help="on an overlay network")
     chosen = options.parse_args()
     if os.geteuid() != 0:
         raise SystemExit("convergence: needs root: the lab makes namespaces, mounts and cgroups")
     oci_peers.install()
-    figures = asyncio.run(run([int(n) for n in chosen.replicas.split(",")], chosen.rounds))
+    figures = asyncio.run(run([int(n) for n in chosen.replicas.split(",")], chosen.rounds, chosen.network))
     print(json.dumps(figures))
 
 

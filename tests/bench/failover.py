@@ -219,13 +219,14 @@ def row(what: str, seconds: Sequence[float], target: str) -> str:
     return f"{what:24} {len(seconds):5} {middle:8.2f} {high:8.2f} {max(seconds):8.2f}  {target}"
 
 
-async def measure(lab: Lab, kills: int, blips: int) -> dict[str, float]:
+async def measure(lab: Lab, kills: int, blips: int, *, has_network: bool) -> dict[str, float]:
     async with AsyncExitStack() as stack:
         bench = Bench(lab, stack)
         await bench.connect()
         image = await asyncio.to_thread(demo.push_web_image, lab, "1")
         create = ("service", "create", "-d", "--name", SERVICE, "--replicas", str(REPLICAS))
-        lab.manager_command(*create, "--constraint", "node.role==worker", image)
+        network = ("--network", lab.manager_command("network", "create", "bench").strip()) if has_network else ()
+        lab.manager_command(*create, *network, "--constraint", "node.role==worker", image)
         await bench.healthy()
         spec = types_pb2.ConfigSpec(name="probe", data=b"x")
         config = await bench.ask(lambda c: c.CreateConfig(pb.CreateConfigRequest(spec=spec), timeout=5.0))
@@ -265,6 +266,7 @@ def main() -> None:
     options = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     options.add_argument("--kills", type=int, default=10, help="of the leader, and of a worker (10)")
     options.add_argument("--blips", type=int, default=20, help="tries, rounded up to whole rounds of workers (20)")
+    options.add_argument("--network", action="store_true", help="put the service on an overlay network")
     chosen = options.parse_args()
     if os.geteuid() != 0:
         raise SystemExit("failover: needs root: the lab makes namespaces, mounts and cgroups")
@@ -272,7 +274,7 @@ def main() -> None:
         tempfile.TemporaryDirectory() as labs,
         running_lab("failover", managers=3, workers=3, labs=Path(labs)) as lab,
     ):
-        figures = asyncio.run(measure(lab, chosen.kills, chosen.blips))
+        figures = asyncio.run(measure(lab, chosen.kills, chosen.blips, has_network=chosen.network))
     print(json.dumps(figures))
 
 

@@ -29,10 +29,13 @@ from lib.talking import PORT, Talking
 from network_peer import Peer
 
 from pyswarm.deploy.lab.lab import running_lab
+from pyswarm.deploy.lab.machine import LabHost
 
 HOSTS = ("m1", "w1")
 REQUESTS = {"keep": 20_000, "new": 3_000}
 """In a round: on one connection, and with a connection each."""
+
+DAEMONS = " -m pyswarm[.]|spawner/main.py"
 
 NAME_ROUNDS = 20
 KILLS = 5
@@ -125,21 +128,23 @@ class Bench:
         sides = (self.ours, self.peer)
         self._ratio("n7_lookup_vs_docker", *(s.inside("client", 0, "lookup", "far", "5000") for s in sides), "<= 1.5")
         came, went = [], []
-        self.ours.create("comer", 1, 0)
+        # One task stays: Docker passes questions for a name that it lacks on to servers that never answer here.
+        self.ours.create("comer", 1)
+        stays = self.ours.tasks.one_of("comer").id
         with _watching(self.ours.inside("client", 0, "watch", "tasks.comer")) as until:
             for _ in range(NAME_ROUNDS):
-                self.ours.scale("comer", 1)
-                known_at = until(1)
-                task = self.ours.tasks.one_of("comer")
+                self.ours.scale("comer", 2)
+                known_at = until(2)
+                (task,) = (each for each in self.ours.tasks.cluster.running("comer") if each.id != stays)
                 came.append(known_at - float(self.ours.pyswarm("container", "logs", task.id, on=task.host)))
                 went.append(_seconds_until_gone(self.ours, until))
         self._tell("n5_name_p99_s", max(came), "<= 0.5", f"the longest of {NAME_ROUNDS}, from the program's start")
         theirs = []
-        self.peer.create("comer", 1, 0)
+        self.peer.create("comer", 1)
         with _watching(self.peer.inside("client", 0, "watch", "tasks.comer")) as until:
             for _ in range(self._rounds):
-                self.peer.scale("comer", 1)
-                until(1)
+                self.peer.scale("comer", 2)
+                until(2)
                 theirs.append(_seconds_until_gone(self.peer, until))
         mine, other = statistics.median(went), statistics.median(theirs)
         self._tell("n5_gone_vs_docker", mine / other, "<= 0.5", f"{mine:.2f} and {other:.2f} s from typing `scale`")
@@ -172,8 +177,9 @@ class Bench:
 
     def daemons(self) -> None:
         host, cluster = self.ours.lab.host("w1"), self.ours.tasks.cluster
-        sizes = {name: _pss_mib(cluster, "m1", name) for name in ("names", "runtime", "worker", "manager")}
-        self._tell("n9_names_mib", sizes["names"], "<= 12", ", ".join(f"{n} {mib:.0f}" for n, mib in sizes.items()))
+        self._tell("n9_names_mib", _pss_mib(host, "worker.names.main"), "<= 12")
+        for role, name in zip(("manager", "worker"), HOSTS, strict=True):
+            self._tell(f"p7_{role}_mib", _pss_mib(self.ours.lab.host(name), DAEMONS), "<= 160", "all its daemons")
         with talker.meanwhile(self.ours.inside("far", 1, "lookup", "near", "0")) as report:
             for _ in range(KILLS):
                 for name in ("pyswarm-names", "pyswarm-worker"):
@@ -183,10 +189,10 @@ class Bench:
         self._tell("n7_lost_lookups", report["lost"], "0", f"of {report['asked']}, in {2 * KILLS} kills")
 
 
-def _pss_mib(cluster: Cluster, name: str, daemon: str) -> float:
-    host = cluster.lab.host(name)
-    lines = host.run("cat", f"/proc/{daemon_pid(host, f'pyswarm-{daemon}')}/smaps_rollup").stdout.splitlines()
-    return next(int(line.split()[1]) for line in lines if line.startswith("Pss:")) / 1024
+def _pss_mib(host: LabHost, pattern: str) -> float:
+    """Return the proportional set size of the host's processes whose command line matches."""
+    files = [f"/proc/{pid}/smaps_rollup" for pid in host.run("pgrep", "--full", pattern).stdout.split()]
+    return sum(int(line.split()[1]) for line in host.run("grep", "-h", "^Pss:", *files).stdout.splitlines()) / 1024
 
 
 @contextmanager
@@ -200,8 +206,8 @@ def _watching(command: Sequence[str]) -> Iterator[Until]:
 
 def _seconds_until_gone(side: Ours | Peer, until: Until) -> float:
     began = time.time()
-    side.scale("comer", 0)
-    return until(0) - began
+    side.scale("comer", 1)
+    return until(1) - began
 
 
 PARTS: Mapping[str, Callable[[Bench], None]] = {

@@ -88,7 +88,7 @@ class DockerSwarm:
         archive.write_bytes(layer)
         self.docker("import", "--change", f"ENTRYPOINT {entrypoint}", str(archive), reference)
 
-    def converge(self, image: str, replicas: int, timeout_seconds: float = 180.0) -> float:
+    def converge(self, image: str, replicas: int, network: str = "", timeout_seconds: float = 180.0) -> float:
         """Create a service through the API; return the seconds until all its replicas run. Removes it again.
 
         There is no event for a task that runs, so the tasks are looked at every `LOOK_SECONDS`, on one connection.
@@ -96,7 +96,8 @@ class DockerSwarm:
         name = f"bench-{replicas}"
         spec = {
             "Name": name,
-            "TaskTemplate": {"ContainerSpec": {"Image": image}},
+            "TaskTemplate": {"ContainerSpec": {"Image": image}, "Networks": [{"Target": network}] if network else []},
+            "EndpointSpec": {"Mode": "dnsrr" if network else "vip"},
             "Mode": {"Replicated": {"Replicas": replicas}},
         }
         api = _Api(self._folder / "docker.sock")

@@ -22,6 +22,7 @@ from pyswarm.manager.orchestrator.attachments import attachment_id, connect, dis
 from pyswarm.manager.orchestrator.network_ends import prune_networks, remove_network, tidy
 from pyswarm.manager.orchestrator.networks import create_network
 from pyswarm.manager.orchestrator.services import update_service
+from pyswarm.manager.orchestrator.stack_networks import check_none_leaves
 from pyswarm.manager.orchestrator.stacks import apply_stack, remove_stack
 from pyswarm.manager.scheduler.schedule import schedule
 from pyswarm.manager.store.changes import Change, Update
@@ -104,6 +105,12 @@ def _(size: int) -> Work:
     specs = [a_service_spec(f"s{n}", labels=OF_SHOP, networks=("net",)) for n in range(size // 4)]
     new_id = partial(next, counting_ids())
     return partial(apply_stack, seen_by(), "shop", specs, networks=[NetworkSpec("net")], prune=False, new_id=new_id)
+
+
+@shape(check_none_leaves, "a stack of many services that never had a network")
+def _(size: int) -> Work:
+    services = [a_service(f"s{n}", labels=OF_SHOP) for n in range(size)]
+    return partial(check_none_leaves, seen_by(services), "shop", [service.spec for service in services])
 
 
 @shape(remove_stack, "a network for each service")
