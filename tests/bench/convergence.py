@@ -86,7 +86,7 @@ async def measure(
     ours = Ours(lab, control_pb2_grpc.ControlStub(channel), network)
     home = folder / "docker"
     home.mkdir()
-    swarm = DockerSwarm(home, f"pyswarm-bench-swarm-{os.getpid()}")
+    swarm = DockerSwarm(home, f"pyswarm-bench-swarm-{os.getpid()}", lab.switch)
     stack.callback(swarm.close)
     swarm.import_image(images.web_image("1").layer, ENTRYPOINT, "web:1")
     if network:

@@ -1,4 +1,4 @@
-"""What networks cost, beside the overlay of Docker Swarm as Debian ships it: two nodes of each, on this machine.
+"""What networks cost, beside the overlay of Docker Swarm as Debian ships it: two nodes of each, on one switch.
 
     python tests/bench/network.py [--rounds 5] [--only packets names …]
 
@@ -225,7 +225,8 @@ def main() -> None:
     oci_peers.install()
     with ExitStack() as stack:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="nw-")))
-        bench = Bench(Ours(stack, folder), Peer(stack, folder), chosen.rounds)
+        ours = Ours(stack, folder)
+        bench = Bench(ours, Peer(stack, folder, ours.lab.switch), chosen.rounds)
         for part in chosen.only:
             PARTS[part](bench)
     print(json.dumps(bench.figures))

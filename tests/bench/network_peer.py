@@ -7,19 +7,21 @@ from pathlib import Path
 from lib import talker
 from lib.docker_swarm import DockerSwarm
 
+from pyswarm.deploy.lab.switch import Switch
+
 IMAGE = "talker:1"
 
 
 class Peer:
     """Services are in dnsrr mode: virtual addresses take IPVS, which not every kernel has."""
 
-    def __init__(self, stack: ExitStack, folder: Path) -> None:
+    def __init__(self, stack: ExitStack, folder: Path, switch: Switch) -> None:
         self._nodes: list[DockerSwarm] = []
         for number in (0, 1):
             home = folder / f"docker{number}"
             home.mkdir()
             parent = f"pyswarm-bench-swarm-{os.getpid()}-{number}"
-            node = DockerSwarm(home, parent, joins=self._nodes[0] if self._nodes else None)
+            node = DockerSwarm(home, parent, switch, joins=self._nodes[0] if self._nodes else None, has_rules=True)
             stack.callback(node.close)
             node.import_image(talker.image(folder).layer, f'["{talker.INSIDE}", "serve"]', IMAGE)
             self._nodes.append(node)

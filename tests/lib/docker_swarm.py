@@ -1,7 +1,7 @@
 """Docker Swarm as Debian ships it, on this one machine: the peer that our services are measured beside.
 
 dockerd and all that it starts live in namespaces of their own (processes, network, mounts), which end with its first
-process. Without firewall rules, which spares it work.
+process. Unless it `has_rules`, as it has by default, it sets up no firewall, which spares it work.
 """
 
 import http.client
@@ -20,23 +20,28 @@ from typing import Any
 from lib import oci_peers
 
 from pyswarm.deploy.lab.process import only_child
+from pyswarm.deploy.lab.switch import Switch
+from pyswarm.deploy.lab.topology import PREFIX_LENGTH
 
-_ADDRESSES = ("10.99.0.1", "10.99.0.2")
+_ADDRESSES = ("10.77.9.1", "10.77.9.2")
 _READY_SECONDS = 60.0
 LOOK_SECONDS = 0.05
-_SETUP = """
-ip link set lo up &&
-ip link add eth0 type bridge &&
-ip address add $0/24 dev eth0 &&
-ip link set eth0 up &&
-exec "$@"
-"""
+_SETUP = 'ip link set lo up && exec "$@"'
 
 
 class DockerSwarm:
-    def __init__(self, folder: Path, cgroup_parent: str, *, joins: "DockerSwarm | None" = None) -> None:
-        """With `joins` it is a worker of that one's cluster, at the other end of a wire."""
-        own = _ADDRESSES[joins is not None]
+    def __init__(
+        self,
+        folder: Path,
+        cgroup_parent: str,
+        switch: Switch,
+        *,
+        joins: "DockerSwarm | None" = None,
+        has_rules: bool = False,
+    ) -> None:
+        """It is plugged into a lab's `switch` as our hosts are. With `joins` it is a worker of that one's cluster."""
+        number = int(joins is not None)
+        own = _ADDRESSES[number]
         self._folder = folder
         self._parent = cgroup_parent
         address = f"unix://{folder}/docker.sock"
@@ -44,19 +49,19 @@ class DockerSwarm:
         command = [
             "unshare", "--pid", "--fork", "--kill-child", "--mount-proc", "--net", "--uts",
             "--mount", "--propagation", "private",
-            "sh", "-c", _SETUP, own,
+            "sh", "-c", _SETUP, "sh",
             "/usr/sbin/dockerd", "--host", address, "--data-root", str(folder / "data"),
             "--exec-root", str(folder / "exec"), "--pidfile", str(folder / "dockerd.pid"),
-            "--iptables=false", "--ip6tables=false", "--cgroup-parent", f"/{cgroup_parent}",
+            f"--iptables={str(has_rules).lower()}", "--ip6tables=false", "--cgroup-parent", f"/{cgroup_parent}",
         ]  # fmt: skip
         with (folder / "dockerd.log").open("wb") as log:
             self._daemon = subprocess.Popen(command, stdout=log, stderr=log, start_new_session=True)
         try:
             self._until(self._answers, "dockerd to answer", _READY_SECONDS)
+            switch.plug_in(f"docker{number}", self._daemon.pid, f"{own}/{PREFIX_LENGTH}")
             if joins is None:
                 self.docker("swarm", "init", "--advertise-addr", own)
             else:
-                self._wire_to(joins)
                 token = joins.docker("swarm", "join-token", "--quiet", "worker").strip()
                 self.docker("swarm", "join", "--token", token, "--advertise-addr", own, _ADDRESSES[0])
         except BaseException:
@@ -69,14 +74,6 @@ class DockerSwarm:
         if done.returncode:
             raise RuntimeError(f"`docker {' '.join(arguments)}` exited with {done.returncode}: {done.stderr}")
         return done.stdout
-
-    def _wire_to(self, other: "DockerSwarm") -> None:
-        self._ip("link", "add", "wire", "type", "veth", "peer", "name", "wire", "netns", str(other._daemon.pid))
-        for end in (self, other):
-            end._ip("link", "set", "wire", "master", "eth0", "up")
-
-    def _ip(self, *arguments: str) -> None:
-        subprocess.run(["nsenter", "--target", str(self._daemon.pid), "--net", "ip", *arguments], check=True)
 
     def _answers(self) -> bool:
         if self._daemon.poll() is not None:
