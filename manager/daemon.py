@@ -372,7 +372,8 @@ class ManagerDaemon:
         ]
         aside = DecisionThread("decisions")
         try:
-            await lead(entropy=SYSTEM_ENTROPY, consensus=engine, aside=aside, also=also, **parts)
+            may_place = edge.nodes.until_states_hold
+            await lead(entropy=SYSTEM_ENTROPY, consensus=engine, aside=aside, also=also, may_place=may_place, **parts)
         finally:
             aside.close()
             log.info("no longer leading", term=term)

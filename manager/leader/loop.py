@@ -265,21 +265,24 @@ async def lead(
     consensus: Consensus,
     aside: Aside = at_once,
     also: Iterable[Callable[[], Awaitable[None]]] = (),
+    may_place: Callable[[], Awaitable[object]] | None = None,
 ) -> None:
     """Run everything that lives while this manager leads, until cancelled; `also` are further loops.
 
-    Long decisions are taken `aside`.
+    Long decisions are taken `aside`. No task is placed before `may_place` has returned.
     """
     loop = LeaderLoop(store=store, writer=writer, clock=clock, entropy=entropy, aside=aside)
     placing = Placing(store=store, writer=writer, clock=clock, aside=aside)
     roles = RoleChanges(store=store, writer=writer, consensus=consensus)
     async with asyncio.TaskGroup() as group:
         group.create_task(loop.run(), name="leader-loop")
-        group.create_task(placing.run(), name="placing")
         group.create_task(roles.run(), name="role-changes")
         group.create_task(tidy_networks(store, writer), name="tidy-networks")
         for run in also:
             group.create_task(_until_cancelled(run), name="leader-part")
+        if may_place is not None:
+            await may_place()
+        group.create_task(placing.run(), name="placing")
 
 
 async def _until_cancelled(run: Callable[[], Awaitable[None]]) -> None:

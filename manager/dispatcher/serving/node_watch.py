@@ -117,6 +117,10 @@ class NodeWatch:
             group.create_task(self.data_paths.run(), name="data-path-writer")
             await self._find_silent()
 
+    async def until_states_hold(self) -> None:
+        """Return once no node is READY in the store only because it was before an outage."""
+        await self._may_open.wait()
+
     async def _call_back(self, node_ids: list[str]) -> None:
         def unheard(node: Node) -> Node:
             return self._in_state(node, NodeState.UNKNOWN, "not heard since the managers are back")

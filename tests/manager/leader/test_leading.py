@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import Callable
-from typing import TypeVar
+from typing import Any, TypeVar
 
 import pytest
 from lib.builders import GIB, a_cluster, a_node, a_revision, a_service, a_task
@@ -23,7 +23,7 @@ from pyswarm.proto.clock import SYSTEM_CLOCK
 from pyswarm.proto.entropy import SYSTEM_ENTROPY
 from pyswarm.proto.model.objects import Service, Task
 from pyswarm.proto.model.spec import ContainerSpec, CronSchedule, ReplicatedJob, UpdateConfig
-from pyswarm.proto.model.states import FailureAction, TaskState
+from pyswarm.proto.model.states import FailureAction, NodeState, TaskState
 
 T = TypeVar("T")
 
@@ -58,7 +58,7 @@ class Led:
     def seen(self) -> Snapshot:
         return self.store.view
 
-    def lead(self, aside: Aside = at_once) -> "asyncio.Task[None]":
+    def lead(self, aside: Aside = at_once, **more: Any) -> "asyncio.Task[None]":
         return asyncio.create_task(
             lead(
                 store=self.store,
@@ -67,6 +67,7 @@ class Led:
                 entropy=SYSTEM_ENTROPY,
                 consensus=self.consensus,
                 aside=aside,
+                **more,
             )
         )
 
@@ -237,3 +238,22 @@ async def test_a_schedule_is_followed_from_when_it_is_first_seen_whoever_leads(l
     await led.until(lambda seen: any(t.service_id == "web" for t in seen.tasks()))
     await _end(again)
     assert led.seen.service("backup") == first
+
+
+async def test_after_an_outage_no_task_goes_to_a_node_that_was_only_ready_before_it():
+    led, marked = Led(), asyncio.Event()
+    web = a_service("web", version=0)
+    made = (a_cluster(version=0), a_node("away", version=0), web, a_revision(web, version=0))
+    await led.writer.write([Create(each) for each in made])
+    leading = led.lead(may_place=marked.wait)
+    await until(led.store, lambda seen: bool(seen.tasks_of_service(web.id)))
+    for _ in range(100):
+        await asyncio.sleep(0)
+    away = led.seen.node("away")
+    unknown = replace(away, status=replace(away.status, state=NodeState.UNKNOWN))
+    await led.writer.write([Update(unknown), Create(a_node("here", version=0))])
+    marked.set()
+    await until(led.store, lambda seen: all(task.node_id for task in seen.tasks_of_service(web.id)))
+    leading.cancel()
+    await asyncio.wait({leading})
+    assert {task.node_id for task in led.seen.tasks_of_service(web.id)} == {"here"}
