@@ -1,6 +1,8 @@
 """A port is open on the families of addresses that its administrator named, and on no others."""
 
+import asyncio
 import socket
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
@@ -34,6 +36,12 @@ async def test_connections_that_a_manager_before_had_over_ipv6_change_nothing(tm
     certificates, port = CertificateMaker().issue(tmp_path, "m1"), free_port()
     async with serving(certificates, Greeter(), address=f"[::]:{port}"):
         client = socket.create_connection(("::1", port), timeout=5)
+        # One that still waits to be accepted would be reset. They are taken in their order, so this one is next.
+        reader, writer = await asyncio.open_connection("::1", port)
+        writer.write(b"no TLS at all")
+        with suppress(ConnectionResetError):
+            await reader.read()
+        writer.close()
     # Who closes first keeps the port in TIME_WAIT: the server did.
     assert client.recv(1000) == b""
     client.close()
