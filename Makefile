@@ -52,9 +52,9 @@ test-prerequisites: build
 test: test-prerequisites
 	@$(PY) -m pytest -q $(SIDE_BY_SIDE) tests -m "not long"
 
-# Tests that need a lab of their own, or wait for real timeouts. CI runs them.
+# Tests that need a lab or a kernel of their own, or wait for real timeouts. CI runs them.
 test-long: test-prerequisites
-	@$(PY) -m pytest -q tests -m long
+	@$(PY) -m pytest -q $(SIDE_BY_SIDE) tests -m long
 
 test-quick: test-prerequisites
 	@$(PY) -m pytest -q $(SIDE_BY_SIDE) tests -m "not kernel and not e2e and not long"

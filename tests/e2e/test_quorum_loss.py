@@ -2,6 +2,7 @@
 
 import json
 
+import pytest
 from lib.cluster import SERVICE, Cluster
 
 
@@ -19,6 +20,7 @@ def _says_that_it_was_removed(cluster: Cluster, name: str) -> bool:
     return done.returncode == 1 and "was removed from the cluster" in done.stderr and "pyswarm leave" in done.stderr
 
 
+@pytest.mark.long
 def test_a_manager_that_is_left_makes_a_cluster_of_its_own_and_tasks_run_on(web: Cluster):
     survivor = web.leader()
     lost = [name for name in web.managers() if name != survivor]
