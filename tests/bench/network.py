@@ -10,6 +10,7 @@ and each figure is the best of its rounds. Prints a table, and as its last line 
 import argparse
 import json
 import os
+import select
 import statistics
 import subprocess
 import sys
@@ -38,6 +39,7 @@ REQUESTS = {"keep": 20_000, "new": 3_000}
 DAEMONS = " -m pyswarm[.]|spawner/main.py"
 
 NAME_ROUNDS = 20
+NAME_SECONDS_MAX = 15
 KILLS = 5
 """Of each daemon: pyswarmd waits ever longer before it starts one that keeps ending."""
 
@@ -139,15 +141,23 @@ class Bench:
                 came.append(known_at - float(self.ours.pyswarm("container", "logs", task.id, on=task.host)))
                 went.append(_seconds_until_gone(self.ours, until))
         self._tell("n5_name_p99_s", max(came), "<= 0.5", f"the longest of {NAME_ROUNDS}, from the program's start")
-        theirs = []
+        if theirs := self._docker_forgets_in():
+            mine, other = statistics.median(went), statistics.median(theirs)
+            self._tell("n5_gone_vs_docker", mine / other, "<= 0.5", f"{mine:.2f} and {other:.2f} s from typing `scale`")
+
+    def _docker_forgets_in(self) -> list[float]:
+        """Return the seconds of each round, up to one in which Docker's other node does not follow."""
+        seconds = []
         self.peer.create("comer", 1)
-        with _watching(self.peer.inside("client", 0, "watch", "tasks.comer")) as until:
-            for _ in range(self._rounds):
-                self.peer.scale("comer", 2)
-                until(2)
-                theirs.append(_seconds_until_gone(self.peer, until))
-        mine, other = statistics.median(went), statistics.median(theirs)
-        self._tell("n5_gone_vs_docker", mine / other, "<= 0.5", f"{mine:.2f} and {other:.2f} s from typing `scale`")
+        try:
+            with _watching(self.peer.inside("client", 0, "watch", "tasks.comer")) as until:
+                for _ in range(self._rounds):
+                    self.peer.scale("comer", 2)
+                    until(2)
+                    seconds.append(_seconds_until_gone(self.peer, until))
+        except TimeoutError as error:
+            print(f"Docker, after {len(seconds)} rounds: {error}", flush=True)
+        return seconds
 
     def updates(self) -> None:
         ours, lab = self.ours, self.ours.lab
@@ -197,11 +207,18 @@ def _pss_mib(host: LabHost, pattern: str) -> float:
 
 @contextmanager
 def _watching(command: Sequence[str]) -> Iterator[Until]:
-    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as watcher:
-        assert watcher.stdout is not None
-        lines = map(json.loads, watcher.stdout)
-        next(lines)
-        yield lambda count: next(line["at"] for line in lines if line["addresses"] == count)
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, bufsize=0) as watcher:
+        told = watcher.stdout
+        assert told is not None
+
+        def until(count: int) -> float:
+            while select.select([told], [], [], NAME_SECONDS_MAX)[0]:
+                if (line := json.loads(told.readline()))["addresses"] == count:
+                    return float(line["at"])
+            raise TimeoutError(f"the name has not had {count} addresses for {NAME_SECONDS_MAX} s")
+
+        until(1)
+        yield until
 
 
 def _seconds_until_gone(side: Ours | Peer, until: Until) -> float:

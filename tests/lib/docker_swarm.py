@@ -59,6 +59,9 @@ class DockerSwarm:
         try:
             self._until(self._answers, "dockerd to answer", _READY_SECONDS)
             switch.plug_in(f"docker{number}", self._daemon.pid, f"{own}/{PREFIX_LENGTH}")
+            # It tries to pull the image of each task: without a way out that fails at once, and not after a while.
+            no_way_out = ["ip", "route", "delete", "default"]
+            subprocess.run(["nsenter", "--target", str(self._daemon.pid), "--net", *no_way_out], check=True)
             if joins is None:
                 self.docker("swarm", "init", "--advertise-addr", own)
             else:
