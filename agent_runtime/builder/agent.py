@@ -12,6 +12,7 @@ from pyswarm.agent_runtime.builder.files.trees import DIRECTORY, closing_descrip
 from pyswarm.agent_runtime.image.pull import first_of
 from pyswarm.proto.errors import SwarmError
 from pyswarm.proto.log import get_logger
+from pyswarm.proto.own_task import in_own_task
 
 log = get_logger(__name__)
 
@@ -49,12 +50,16 @@ async def _serve(listener: socket.socket, talk: Conversation, agent: str, turn: 
             connection, _ = await asyncio.get_running_loop().sock_accept(listener)
         try:
             with connection:
-                async with talk.asking(ssh=agent) as question, asyncio.TaskGroup() as both:
-                    sending = both.create_task(_send(connection, question))
-                    await _receive(connection, question)
-                    sending.cancel()
+                await in_own_task(_forward(connection, talk, agent), name="ssh-agent")
         except* (OSError, SwarmError) as failures:
             log.info("a connection to an ssh agent has broken", agent=agent, error=failures.exceptions[0])
+
+
+async def _forward(connection: socket.socket, talk: Conversation, agent: str) -> None:
+    async with talk.asking(ssh=agent) as question, asyncio.TaskGroup() as both:
+        sending = both.create_task(_send(connection, question))
+        await _receive(connection, question)
+        sending.cancel()
 
 
 async def _send(connection: socket.socket, question: Question) -> None:

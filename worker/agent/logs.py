@@ -43,8 +43,7 @@ class LogPublisher:
         """Listen until cancelled; when the connection is lost, subscriptions end and managers ask again."""
         while True:
             await self._has_contact.wait()
-            # In a task of its own. Before Python 3.13 a task group that ends with an error drops a cancellation that
-            # comes at the same time, and this loop would go on for ever. And when the session moves on to another
+            # In a task of its own, for the reason of `in_own_task` and one more: when the session moves on to another
             # manager, a stream that was only being opened is cancelled, which must not end this task.
             async with asyncio.TaskGroup() as group:
                 group.create_task(self._until_lost(), name="log-subscriptions")

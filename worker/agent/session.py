@@ -16,6 +16,7 @@ from pyswarm.proto.entropy import Entropy
 from pyswarm.proto.errors import NotFound, NotLeader, PermissionDenied, SwarmError, Unavailable, Unreachable
 from pyswarm.proto.log import get_logger
 from pyswarm.proto.model.objects import NodeDescription, TaskStatus
+from pyswarm.proto.own_task import in_own_task
 from pyswarm.proto.rpc.client import ManagerPool
 from pyswarm.proto.silence import (
     ANNOUNCEMENT_SECONDS,
@@ -107,7 +108,7 @@ class Sessions:
             self._session_id = ""
             await self._may_try()
             try:
-                await self._session()
+                await in_own_task(self._session(), name="session")
             except* SwarmError as group:
                 error = _first(group)
                 self._contact.failed(error, manager=self._pool.address)

@@ -5,7 +5,7 @@ the order in which its source gets them. Sources that were too slow are asked on
 """
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from contextlib import aclosing, suppress
 from pathlib import Path
 from typing import Any
@@ -21,6 +21,7 @@ from pyswarm.proto.errors import (
     WrongDigest,
 )
 from pyswarm.proto.log import get_logger
+from pyswarm.proto.own_task import in_own_task
 from pyswarm.proto.v1 import layers_pb2 as pb
 from pyswarm.proto.v1 import layers_pb2_grpc
 from pyswarm.worker.layers import speed
@@ -136,11 +137,7 @@ class _Attempt:
         try:
             async for step in call:
                 try:
-                    async with asyncio.TaskGroup() as group:
-                        for layer in step.missing:
-                            has_come = asyncio.Event()
-                            group.create_task(self._layer(layer, has_come), name=f"layer-{layer.position}")
-                            await has_come.wait()
+                    await in_own_task(self._layers(step.missing), name="layers")
                 except* (SwarmError, _NoSource) as failures:
                     failure = failures.exceptions[0]
                 if isinstance(failure, _NoSource):
@@ -150,6 +147,13 @@ class _Attempt:
         finally:
             call.cancel()
         return True
+
+    async def _layers(self, missing: Iterable[pb.MissingLayer]) -> None:
+        async with asyncio.TaskGroup() as group:
+            for layer in missing:
+                has_come = asyncio.Event()
+                group.create_task(self._layer(layer, has_come), name=f"layer-{layer.position}")
+                await has_come.wait()
 
     async def _layer(self, layer: pb.MissingLayer, has_come: asyncio.Event) -> None:
         for source in list(self._sources):

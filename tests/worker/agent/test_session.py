@@ -17,6 +17,7 @@ from lib.patience import PATIENCE_SECONDS, eventually
 from pyswarm.proto.backoff import Backoff
 from pyswarm.proto.codec.messages import to_message
 from pyswarm.proto.entropy import SYSTEM_ENTROPY
+from pyswarm.proto.errors import Unreachable
 from pyswarm.proto.model.networks import NetworkTrouble
 from pyswarm.proto.model.objects import NodeDescription
 from pyswarm.proto.model.states import TaskState
@@ -470,3 +471,23 @@ async def test_troubles_are_told_when_they_change_and_only_to_managers_that_know
     await eventually(lambda: len(world.dispatcher.mentioned) == 2)
     told = [[trouble.what for trouble in said.troubles.troubles] for said in world.dispatcher.mentioned]
     assert told == [["w1 does not hear m1"], []]
+
+
+@pytest.mark.parametrize("turns", range(8))
+async def test_sessions_end_when_they_are_cancelled_just_as_one_fails(world: World, turns: int):
+    await world.dispatcher.until(lambda: bool(world.dispatcher.sessions))
+    is_failing = asyncio.Event()
+
+    async def fail(message: pb.SessionMessage) -> None:
+        if message.desired_role:
+            is_failing.set()
+            raise Unreachable("nobody is there")
+
+    world.sessions._on_message = fail
+    world.dispatcher.say[1].put_nowait(pb.SessionMessage(session_id="1", desired_role=1))
+    await is_failing.wait()
+    for _ in range(turns):
+        await asyncio.sleep(0)
+    world.running.cancel()
+    await asyncio.wait({world.running}, timeout=PATIENCE_SECONDS)
+    assert world.running.cancelled()
