@@ -16,7 +16,7 @@ from pyswarm.deploy.aws.prices import price_of
 from pyswarm.deploy.aws.shape import Shape, artefact_of
 from pyswarm.deploy.aws.stack import Ending, Stack, State
 from pyswarm.deploy.machines.cloud_options import cloud_shell, public_key_of
-from pyswarm.deploy.machines.port import Context, DeployError, Machine, Price, Role, Wish
+from pyswarm.deploy.machines.port import Context, DeployError, Loss, Machine, Price, Role, Wish
 from pyswarm.deploy.machines.shells import Shell
 
 _TEMPLATE = Path(__file__).with_name("cluster.yaml")
@@ -58,7 +58,7 @@ class AwsProvider:
         elif len(zones) < 3:
             warnings.append(f"only {' and '.join(zones)} can be used, so the loss of a zone can stop the managers.")
         if state is not None and not is_kept:
-            warnings.append(f"{self._name} ({state.status}) is deleted with all its machines, and made anew.")
+            warnings.append(Loss(f"{self._name} ({state.status}) is deleted with all its machines, and made anew."))
         return warnings
 
     def price(self, wish: Wish) -> Price:

@@ -30,6 +30,12 @@ class DeployError(FailedPrecondition):
         super().__init__(message, remedy=remedy)
 
 
+class Loss(str):
+    """A warning that `apply` deletes machines that may have data. The user is asked first."""
+
+    __slots__ = ()
+
+
 class Role(StrEnum):
     MANAGER = "manager"
     WORKER = "worker"

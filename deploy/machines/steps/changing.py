@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 from pyswarm.deploy.machines import artefacts, records
-from pyswarm.deploy.machines.port import DeployError, Machine, MachineState, Role, Wish
+from pyswarm.deploy.machines.port import DeployError, Loss, Machine, MachineState, Role, Wish
 from pyswarm.deploy.machines.records import Record
 from pyswarm.deploy.machines.steps.choices import must_be_possible, staying, surplus, wanted
 from pyswarm.deploy.machines.steps.cluster import Cluster, no_answer
@@ -26,7 +26,8 @@ def change(
     """Return how it stands when all nodes are ready; None after a dry run. `remove` names who goes."""
     provider, wish, say = deployment.provider, deployment.record.wish, deployment.say
     must_be_possible(wish)
-    for warning in provider.check(wish):
+    warnings = provider.check(wish)
+    for warning in warnings:
         say(f"Warning: {warning}")
     cluster = Cluster(deployment)
     there = picture_of(provider.machines() if before else (), [])
@@ -43,7 +44,8 @@ def change(
     if is_dry_run:
         say("Nothing was changed.")
         return None
-    if going or (price.items and not _was_agreed(deployment.record, before)):
+    is_lossy = going or any(isinstance(warning, Loss) for warning in warnings)
+    if is_lossy or (price.items and not _was_agreed(deployment.record, before)):
         deployment.manner.confirm("Go on?")
     with records.held(deployment.folder, seen=before):
         if wish.artefact:

@@ -7,7 +7,7 @@ from lib.aws_deployment import Deployment
 from lib.aws_front import Call, Reply
 from lib.aws_mock import AwsMock
 
-from pyswarm.deploy.machines.port import DeployError, MachineState, Role
+from pyswarm.deploy.machines.port import DeployError, Loss, MachineState, Role
 
 pytestmark = pytest.mark.long
 
@@ -117,7 +117,7 @@ def test_up_goes_on_after_an_interruption_and_after_machines_that_fail(aws: AwsM
     with pytest.raises(DeployError, match=f"{manager.id} said: pyswarm-install: the disk is full\n.*again"):
         provider.apply(wish)
     assert manager in deployment.machines(), "its log can no longer be read"
-    assert any("made anew" in each for each in provider.check(wish))
+    assert any("made anew" in each and isinstance(each, Loss) for each in provider.check(wish))
 
     stacks = len(aws.stacks.all)
 

@@ -15,7 +15,7 @@ from lib.fake_deployment import BROKEN, World, a_package
 from pyswarm.cli.main import cli
 from pyswarm.deploy.machines import offers, records
 from pyswarm.deploy.machines.commands import shared
-from pyswarm.deploy.machines.port import Offer, Option
+from pyswarm.deploy.machines.port import Loss, Offer, Option
 from pyswarm.deploy.machines.steps.deployment import Manner
 
 OPTIONS = (
@@ -91,6 +91,15 @@ def test_up_again_remembers_all_asks_nothing_and_needs_the_first_file_no_more(us
     assert records.existing(None).options.values == {"region": ("south",), "open": ("80",), "spot": ("true",)}
     user.types("up fake --open= --no-spot", input="y\n")
     assert records.existing(None).options.values == {"region": ("south",), "open": (), "spot": ()}
+
+
+def test_up_again_asks_before_the_provider_deletes_machines(user: User, monkeypatch: pytest.MonkeyPatch):
+    user.types("up fake --package @1 --yes")
+    user.world.done.clear()
+    del user.world.there["w1"], user.world.nodes["w1"]
+    monkeypatch.setattr(user.world, "check", lambda wish: [Loss("all is made anew.")])
+    assert "Warning: all is made anew." in user.types("up fake", input="n\n", status=1)
+    assert user.world.done == []
 
 
 @pytest.mark.parametrize(
