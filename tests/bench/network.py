@@ -18,6 +18,7 @@ import tempfile
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
+from itertools import cycle, islice
 from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).parents[1]))
@@ -44,8 +45,8 @@ REST_SECONDS = 10
 
 NAME_ROUNDS = 20
 NAME_SECONDS_MAX = 15
-KILLS = 5
-"""Of each daemon: pyswarmd waits ever longer before it starts one that keeps ending."""
+KILLS = 10
+"""pyswarmd waits ever longer, up to 5 s, before it starts a worker that keeps ending."""
 
 Until = Callable[[int], float]
 """Waits until a name has so many addresses, and returns since when (seconds since the epoch)."""
@@ -85,8 +86,8 @@ class Ours:
 class Bench:
     """On both, `client` and `near` run on the first node, `far` on the second."""
 
-    def __init__(self, ours: Ours, peer: Peer, rounds: int) -> None:
-        self.ours, self.peer, self._rounds = ours, peer, rounds
+    def __init__(self, ours: Ours, peer: Peer, *, rounds: int, kills: int) -> None:
+        self.ours, self.peer, self._rounds, self._kills = ours, peer, rounds, kills
         self.figures: dict[str, float] = {}
         for side in (ours, peer):
             side.create("client", 0)
@@ -128,7 +129,9 @@ class Bench:
             asking = (talker.outside(lab, "ask", lab.host(name).address, str(PORT), *words) for name in HOSTS)
             mesh.append(self._ratio(f"n3_mesh_{how}", *asking, "<= 2"))
         self._tell("n3_mesh_vs_local", max(mesh), "<= 2", "the worse of these")
-        self._tell("n4_change_ms", network_rules.change_ms(), "<= 2", "1,000 services of 10 backends")
+        change, of_a_chain = network_rules.change_ms(), network_rules.change_of_a_chain_ms()
+        self._tell("n4_change_ms", change, "<= 2", "1,000 services of 10 backends")
+        self._tell("n4_vs_chains", change / of_a_chain, "<= 0.2", f"with a chain for each service {of_a_chain:.1f} ms")
 
     def joining(self) -> None:
         on_network, plain = network_joining.joining_ms()
@@ -200,12 +203,11 @@ class Bench:
         for role, name in zip(("manager", "worker"), HOSTS, strict=True):
             self._tell(f"p7_{role}_mib", _pss_mib(self.ours.lab.host(name), DAEMONS), "<= 160", "all its daemons")
         with talker.meanwhile(self.ours.inside("far", 1, "lookup", "near", "0")) as report:
-            for _ in range(KILLS):
-                for name in ("pyswarm-names", "pyswarm-worker"):
-                    pid = daemon_pid(host, name)
-                    host.run("kill", "-KILL", str(pid))
-                    cluster.until(lambda name=name, pid=pid: daemon_pid(host, name) != pid, f"another {name}")
-        self._tell("n7_lost_lookups", report["lost"], "0", f"of {report['asked']}, in {2 * KILLS} kills")
+            for name in islice(cycle(("pyswarm-names", "pyswarm-worker")), self._kills):
+                pid = daemon_pid(host, name)
+                host.run("kill", "-KILL", str(pid))
+                cluster.until(lambda name=name, pid=pid: daemon_pid(host, name) != pid, f"another {name}")
+        self._tell("n7_lost_lookups", report["lost"], "0", f"of {report['asked']}, in {self._kills} kills")
 
 
 def _pss_mib(host: LabHost, pattern: str) -> float:
@@ -245,6 +247,7 @@ PARTS: Mapping[str, Callable[[Bench], None]] = {
 def main() -> None:
     options = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     options.add_argument("--rounds", type=int, default=5)
+    options.add_argument("--kills", type=int, default=KILLS, help="of worker and name server in turn (%(default)s)")
     options.add_argument("--only", nargs="+", choices=list(PARTS), default=list(PARTS), help="the parts to run")
     chosen = options.parse_args()
     if os.geteuid() != 0:
@@ -253,7 +256,7 @@ def main() -> None:
     with ExitStack() as stack:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="nw-")))
         ours = Ours(stack, folder)
-        bench = Bench(ours, Peer(stack, folder, ours.lab.switch), chosen.rounds)
+        bench = Bench(ours, Peer(stack, folder, ours.lab.switch), rounds=chosen.rounds, kills=chosen.kills)
         for part in chosen.only:
             PARTS[part](bench)
     print(json.dumps(bench.figures))

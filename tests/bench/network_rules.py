@@ -3,7 +3,8 @@
     python tests/bench/network_rules.py
 
 The node is a network namespace. Timed is the way from the managers' message, decoded, through the views until the
-kernel has taken the change. Prints one JSON object. Needs root.
+kernel has taken the change. Beside it: rules alone, with a chain and a map for each service, as kube-proxy has them.
+Prints one JSON object. Needs root.
 """
 
 import json
@@ -20,6 +21,8 @@ sys.path.insert(0, str(Path(__file__).parents[1]))
 from lib.overlay_nodes import Node, Nodes, endpoint
 
 from pyswarm.proto.model.network_views import NetworkNews, NetworkService, NetworkSettings
+from pyswarm.worker.network import namespaces
+from pyswarm.worker.network.nft import PacketFilter
 from pyswarm.worker.network.views import News, after
 
 SERVICES, BACKENDS = 1_000, 10
@@ -55,5 +58,40 @@ async def _seconds(node: Node, news: list[NetworkNews]) -> list[float]:
     return taken
 
 
+def change_of_a_chain_ms() -> float:
+    """Return the median of the times in which one service's chain is written anew."""
+    with tempfile.TemporaryDirectory() as directory:
+        pin = Path(directory, "peer")
+        try:
+            return 1000 * statistics.median(namespaces.furnish(pin, _seconds_of_chains))
+        finally:
+            namespaces.remove(pin)
+
+
+def _seconds_of_chains() -> list[float]:
+    def dealing(service: int, backends: int) -> str:
+        first = IPv4Address("10.0.0.2") + service * BACKENDS
+        slots = ", ".join(f"{slot} : {first + slot}" for slot in range(backends))
+        return f"add rule peer service{service} dnat to numgen random mod {backends} map {{ {slots} }}"
+
+    taken = []
+    with closing(PacketFilter()) as rules:
+        rules.run("""add table peer
+            add map peer vips { type ipv4_addr : verdict; }
+            add chain peer dealing { type nat hook prerouting priority -100; }
+            add rule peer dealing ip daddr vmap @vips""")
+        for n in range(SERVICES):
+            rules.run(f"""add chain peer service{n}
+                {dealing(n, BACKENDS)}
+                add element peer vips {{ {IPv4Address("10.0.255.254") - n} : goto service{n} }}""")
+        for n in range(0, SERVICES, 2 * SERVICES // CHANGES):
+            for backends in (BACKENDS - 1, BACKENDS):
+                script = f"flush chain peer service{n}\n{dealing(n, backends)}"
+                began = time.perf_counter()
+                rules.run(script)
+                taken.append(time.perf_counter() - began)
+    return taken
+
+
 if __name__ == "__main__":
-    print(json.dumps({"change_ms": round(change_ms(), 3)}))
+    print(json.dumps({"change_ms": round(change_ms(), 3), "change_of_a_chain_ms": round(change_of_a_chain_ms(), 3)}))
