@@ -34,6 +34,7 @@ def test_from_the_template_to_a_stack_that_answers_and_back(packages: Built, clo
         manager, worker = sorted(azure.world.machines.values(), key=lambda each: each.role)
         first, second = fleet.machines[manager.name], fleet.machines[worker.name]
         second.shell(worker.extension_command)
+        assert [each["Ready"] for each in administrator.status()] == [True, True]
         deploy_web(administrator, manager.name, packages)
         assert answer(manager.public_address) == worker.hostname
 
@@ -57,6 +58,8 @@ def test_from_the_template_to_a_stack_that_answers_and_back(packages: Built, clo
         until("the worker lets Azure go on", lambda: worker.name in azure.world.approved)
         assert "this machine has left" in second.console
         assert not any("SWMTKN" in text for text in (first.console, second.console, manager.custom_data))
+        administrator.deploy("scale", "--workers", "0")
+        assert list(azure.world.machines) == [manager.name]
 
         administrator.deploy("down")
         assert (azure.world.groups, azure.world.resources, azure.world.machines) == ({}, {}, {})

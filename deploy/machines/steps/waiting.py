@@ -24,7 +24,7 @@ Lacks = Mapping[str, str]
 def until(deployment: Deployment, lacking: Callable[[], Lacks]) -> None:
     manner = deployment.manner
     fewest: int | None = None
-    better_at = told_at = manner.now()
+    better_at = told_at = looked_at = manner.now()
     pause = _FIRST_PAUSE_SECONDS
     while lacks := lacking():
         now = manner.now()
@@ -36,7 +36,9 @@ def until(deployment: Deployment, lacking: Callable[[], Lacks]) -> None:
         if now - told_at >= _TELL_EVERY_SECONDS:
             told_at = now
             manner.say(f"waiting for {'; '.join(line.splitlines()[0] for line in _lines(lacks))}")
-        manner.pause(pause)
+        # A look at thousands of nodes, or on a throttled machine, is work for a manager that has joins to see to.
+        manner.pause(max(pause, min(now - looked_at, _TELL_EVERY_SECONDS)))
+        looked_at = manner.now()
         pause = min(pause * 1.5, _PAUSE_SECONDS_MAX)
 
 
