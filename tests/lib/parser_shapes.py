@@ -310,6 +310,7 @@ DOCUMENTS: Final[Mapping[str, Callable[[int], str]]] = {
     "many configs": _each("configs:\n", "  a{0}: {{content: b}}\n"),
     "many networks": _each(f"{_SERVICE}networks:\n", "  a{0}: {{internal: true}}\n"),
     "many links": _each(f"{_SERVICE}    links:\n", "    - a:b{0}\n"),
+    "many labels filled in": _each(f"{_SERVICE}    environment:\n", "    - A{0}={{{{.Service.Labels.a{0}}}}}\n"),
     "many unknown keys": _each(_SERVICE, "    imagine{0}: b\n"),
     "many aliases": _each(f"x-a: &a {{b: c}}\n{_SERVICE}", "x-{0}: *a\n"),
     "many merges": _each("x-a: &a {image: b}\nservices:\n", "  a{0}:\n    <<: *a\n"),

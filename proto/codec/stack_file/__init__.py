@@ -6,6 +6,7 @@
     reader.py         typed access to the tree, every complaint with file:line:column
     vocabulary.py     which keys exist, and what becomes of those we do not carry out
     service.py, deploy.py, endpoints.py, mounts.py, payloads.py, volumes.py   one section each → model
+    label_placeholders.py   a service's own labels in its environment, hostname and mounts
     networks.py       the networks; memberships.py: which services are on which, and by what names
     parse.py          all of it together: `parse_stack`
     text.py           the tree → YAML text again, for Docker too: `merged_text`; settled.py: with one entry a port;

@@ -1,6 +1,8 @@
 """The `deploy:` section of a service: mode, resources, restart, placement, update and rollback."""
 
+from collections.abc import Mapping
 from dataclasses import dataclass
+from typing import TypeVar
 
 from pyswarm.proto.codec.constraint import over_labels
 from pyswarm.proto.codec.stack_file.document import Scalar, Table, failure
@@ -44,6 +46,8 @@ from pyswarm.proto.model.states import (
     VolumePolicy,
 )
 
+T = TypeVar("T")
+
 _MODES = {name: name for name in MODES}
 _CONDITIONS = {
     "none": RestartCondition.NONE,
@@ -62,7 +66,6 @@ _ACTIONS = {
     "continue": FailureAction.CONTINUE,
     "rollback": FailureAction.ROLLBACK,
 }
-_ROLLBACK_ACTIONS = {name: action for name, action in _ACTIONS.items() if name != "rollback"}
 _CONCURRENCIES = {"forbid": Concurrency.FORBID, "allow": Concurrency.ALLOW, "replace": Concurrency.REPLACE}
 _STRATEGIES = {"spread": PlacementStrategy.SPREAD, "binpack": PlacementStrategy.BINPACK}
 _VOLUME_POLICIES = {"wait": VolumePolicy.WAIT, "empty": VolumePolicy.EMPTY}
@@ -93,7 +96,7 @@ def deployment_of(service: Section, warnings: list[str]) -> Deployment:
         mode=_mode(deploy),
         resources=_resources(deploy, warnings),
         restart_policy=_restart_policy(service, deploy, warnings),
-        endpoint_mode=deploy.choice("endpoint_mode", {"vip": "vip", "dnsrr": "dnsrr"}, "vip"),
+        endpoint_mode=_word(deploy, "endpoint_mode", {"vip": "vip", "dnsrr": "dnsrr"}, "vip"),
         placement=_placement(deploy, warnings),
         update_config=_update_config(deploy, "update_config", warnings),
         rollback_config=_update_config(deploy, "rollback_config", warnings),
@@ -103,9 +106,15 @@ def deployment_of(service: Section, warnings: list[str]) -> Deployment:
     )
 
 
+def _word(section: Section, key: str, choices: Mapping[str, T], default: T) -> T:
+    """As `Section.choice`, for the keys of which Docker takes an empty text, as `${MODE}` may leave, as the default."""
+    node = section.get(key)
+    return default if isinstance(node, Scalar) and not node.text else section.choice(key, choices, default)
+
+
 def _mode(deploy: Section) -> ServiceMode:
     # What runs by a schedule is a job.
-    mode = deploy.choice("mode", _MODES, "replicated" if deploy.get("schedule") is None else "replicated-job")
+    mode = _word(deploy, "mode", _MODES, "replicated" if deploy.get("schedule") is None else "replicated-job")
     replicas = deploy.get("replicas")
     if mode in ("global", "global-job") and replicas is not None:
         raise failure(
@@ -166,7 +175,7 @@ def _restart_policy(service: Section, deploy: Section, warnings: list[str]) -> R
     policy.check_keys(RESTART_POLICY, warnings)
     default = RestartPolicy()
     return RestartPolicy(
-        condition=policy.choice("condition", _CONDITIONS, default.condition),
+        condition=_word(policy, "condition", _CONDITIONS, default.condition),
         delay_seconds=policy.duration("delay", default.delay_seconds),
         max_attempts=policy.whole("max_attempts", default.max_attempts),
         window_seconds=policy.duration("window", default.window_seconds),
@@ -211,11 +220,17 @@ def _update_config(deploy: Section, key: str, warnings: list[str]) -> UpdateConf
     config = deploy.section(key)
     config.check_keys(UPDATE_CONFIG, warnings)
     default = UpdateConfig()
-    actions = _ACTIONS if key == "update_config" else _ROLLBACK_ACTIONS
+    action = _word(config, "failure_action", _ACTIONS, default.failure_action)
+    if key == "rollback_config" and action is FailureAction.ROLLBACK:
+        action = FailureAction.PAUSE
+        warnings.append(
+            f"{config.table.keys['failure_action']}: {config.name('failure_action')}: rollback is taken as pause, "
+            "as in Docker: a rollback is never rolled back"
+        )
     return UpdateConfig(
         parallelism=config.whole("parallelism", default.parallelism),
         delay_seconds=config.duration("delay", default.delay_seconds),
-        failure_action=config.choice("failure_action", actions, default.failure_action),
+        failure_action=action,
         monitor_seconds=config.duration("monitor", default.monitor_seconds),
         max_failure_ratio=config.ratio("max_failure_ratio"),
         order=config.choice("order", _ORDERS, default.order),

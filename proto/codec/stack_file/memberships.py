@@ -45,7 +45,7 @@ def memberships_of(top: Section, *, stack: str, warnings: list[str]) -> Membersh
             # A task without networks is on bridge already: to name it would replace such tasks for nothing.
             uses[name] = {} if mode == BRIDGE else {mode: NetworkReference(network_name=mode)}
         else:
-            named = dict(_named(service, declared))
+            named = _without_bridge(service, dict(_named(service, declared)), declared, warnings)
             used |= named.keys()
             uses[name] = _uses(service, name, named, declared, warnings)
     _add_links(entries, uses, warnings)
@@ -103,6 +103,22 @@ def _named(service: Section, declared: Mapping[str, Declared]) -> Iterator[tuple
         if key not in declared:
             raise failure(place, f'{path}: "{key}" is not among the networks of the file', _remedy(key, declared))
         yield key, use
+
+
+def _without_bridge(
+    service: Section, named: Mapping[str, Section], declared: Mapping[str, Declared], warnings: list[str]
+) -> Mapping[str, Section]:
+    """Leave out the built-in `bridge` where another network leads out: a task is on its node's bridge then anyway."""
+    built_in = {key for key in named if declared[key].is_external and declared[key].name in BUILT_IN}
+    bridges = [key for key in named if key in built_in and declared[key].name == BRIDGE]
+    if not bridges or all(declared[key].entry.flag("internal") for key in named if key not in built_in):
+        return named
+    warnings += (
+        f"{service.table.keys['networks']}: {key} in {service.name('networks')} is ignored: "
+        "on its other networks a task calls out and publishes ports as it does on bridge"
+        for key in bridges
+    )
+    return {key: use for key, use in named.items() if key not in built_in or declared[key].name != BRIDGE}
 
 
 def _remedy(key: str, declared: Mapping[str, Declared]) -> str:

@@ -10,6 +10,7 @@ from pyswarm.proto.codec.stack_file.deploy import deployment_of
 from pyswarm.proto.codec.stack_file.document import failure
 from pyswarm.proto.codec.stack_file.endpoints import ports_of
 from pyswarm.proto.codec.stack_file.health import check_of, pre_stop_of
+from pyswarm.proto.codec.stack_file.label_placeholders import with_labels_filled_in
 from pyswarm.proto.codec.stack_file.logging import log_driver_of
 from pyswarm.proto.codec.stack_file.mounts import Sources, mounts_of
 from pyswarm.proto.codec.stack_file.payloads import Known, configs_used, secrets_used
@@ -88,9 +89,11 @@ def service_of(service: Section, name: str, around: Around) -> tuple[ServiceSpec
         ulimits=ulimits_of(service, warnings),
         groups=service.texts("group_add"),
     )
+    labels = _labels(service.section("deploy"), around.stack)
+    container = with_labels_filled_in(container, labels, service, warnings)
     spec = ServiceSpec(
         name=f"{around.stack}_{name}",
-        labels=_labels(service.section("deploy"), around.stack),
+        labels=labels,
         task_template=with_gpus_reserved(
             TaskSpec(
                 container_spec=with_powers(container, service, around.read_text, warnings),

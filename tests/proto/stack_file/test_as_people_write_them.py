@@ -8,7 +8,7 @@ import yaml
 from pyswarm.proto.codec.stack_file import merged_text, parse_stack
 from pyswarm.proto.errors import InvalidStackFile
 from pyswarm.proto.model.spec import PortConfig, RestartPolicy, ServiceSpec
-from pyswarm.proto.model.states import PublishMode, RestartCondition
+from pyswarm.proto.model.states import FailureAction, PublishMode, RestartCondition
 
 
 def service(body: str, *later: str, top: str = "", **environment: str) -> tuple[ServiceSpec, tuple[str, ...]]:
@@ -229,3 +229,25 @@ services:
             }
         }
     }
+
+
+def test_a_rollback_that_is_to_be_rolled_back_pauses() -> None:
+    found, warnings = service("deploy: {update_config: &both {failure_action: rollback}, rollback_config: *both}")
+    assert found.update_config.failure_action is FailureAction.ROLLBACK
+    assert found.rollback_config.failure_action is FailureAction.PAUSE
+    (warning,) = warnings
+    assert "rollback_config.failure_action: rollback is taken as pause" in warning
+
+
+@pytest.mark.parametrize(
+    "said",
+    [
+        "mode: ''",
+        "endpoint_mode: ''",
+        "restart_policy: {condition: ''}",
+        "update_config: {failure_action: ''}",
+        "rollback_config: {failure_action: ''}",
+    ],
+)
+def test_an_empty_word_under_deploy_is_the_default(said: str) -> None:
+    assert service(f"deploy: {{{said}}}") == service("")

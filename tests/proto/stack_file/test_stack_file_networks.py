@@ -136,6 +136,8 @@ def test_what_has_another_effect_than_it_seems_is_warned_of(web: str, top: str, 
         ("networks: [host]", "", 2, "network_mode: host"),
         ("networks: front", "{front: }", 2, "must be a list"),
         ("networks: [a, host]", "{a: , host: {external: true}}", 2, "can be on no other network"),
+        ("networks: [a, bridge]", "{a: {internal: true}, bridge: {external: true}}", 2, "on no other network"),
+        ("networks: [host, bridge]", "{host: {external: true}, bridge: {external: true}}", 2, "on no other network"),
         ("networks: {default: {priority: 9}}", "", 2, "networks.default.priority is not supported"),
         ("networks: {default: {aliases: ['a b']}}", "", 2, "no name that can be looked up"),
         ("networks: [a, b]", "{a: {name: n}, b: {name: N}}", 4, "another network of the file is called N"),
@@ -156,6 +158,13 @@ def test_what_cannot_work_is_refused_with_its_line(web: str, top: str, line: int
         parse(file(web, top))
     assert raised.value.message.startswith(f"0.yaml:{line}:")
     assert said in str(raised.value)
+
+
+def test_bridge_beside_a_network_with_a_way_out_is_left_out_with_a_warning() -> None:
+    found = parse(file("networks: [out, a, b]", "{out: {external: {name: bridge}}, a: {internal: true}, b: }"))
+    assert (names(found), found.external_networks) == ([{"s_a": ["web"], "s_b": ["web"]}], {})
+    (warning,) = found.warnings
+    assert "out in services.web.networks is ignored" in warning
 
 
 def test_the_name_in_a_link_becomes_an_alias_on_the_networks_that_both_are_on() -> None:

@@ -166,7 +166,7 @@ def test_a_file_that_is_no_stack_is_refused(text: str, place: str, message: str)
         ("deploy: {placement: {constraints: [nope]}}", "2:3", "nope"),
         ("deploy: {placement: {preferences: [x]}}", "4:40", "must be a list of `spread: node.labels.NAME`"),
         ("deploy: {update_config: {max_failure_ratio: 2}}", "4:49", "must be a number from 0 to 1"),
-        ("deploy: {rollback_config: {failure_action: rollback}}", "4:48", "must be one of pause, continue"),
+        ("deploy: {rollback_config: {failure_action: restart}}", "4:48", "must be one of pause, continue"),
     ],
 )
 def test_a_mistake_in_a_service_is_named_where_it_stands(body: str, place: str, message: str) -> None:

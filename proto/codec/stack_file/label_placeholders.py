@@ -1,0 +1,83 @@
+"""Fill in the placeholders for a service's own labels: `{{index .Service.Labels "NAME"}}`, `{{.Service.Labels.NAME}}`.
+
+Swarm does so on the node. The file says all labels, so here it is done when the file is read, and the service is stored
+with their values. Other placeholders are left to the node (`proto/codec/placeholders.py`).
+"""
+
+import re
+from collections.abc import Mapping
+
+from msgspec.structs import replace
+
+from pyswarm.proto.codec.placeholders import filled_in, names_in
+from pyswarm.proto.codec.stack_file.document import failure
+from pyswarm.proto.codec.stack_file.reader import Section
+from pyswarm.proto.model.spec import ContainerSpec, Mount
+
+CHARACTERS_MAX = 64 * 1024
+"""What is filled into one service in all: a small file could name a long label so often that no memory holds it."""
+
+_IMAGE_LABEL = "com.docker.stack.image"
+"""`docker stack deploy` gives it to every service."""
+
+_LABEL = re.compile(r'index\s+\.Service\.Labels\s+(?:"([^"\\]*)"|`([^`]*)`)|\.Service\.Labels\.(\w+)')
+_WRITE_IT = "Write the value in its place."
+
+
+def with_labels_filled_in(
+    container: ContainerSpec, labels: Mapping[str, str], service: Section, warnings: list[str]
+) -> ContainerSpec:
+    """Return `container` with `labels` in its environment, hostname and mounts. Raises InvalidStackFile."""
+    filling = _Filling({**labels, _IMAGE_LABEL: container.image}, service)
+    filled = replace(
+        container,
+        env=tuple(map(filling.text, container.env)),
+        hostname=filling.text(container.hostname),
+        mounts=tuple(map(filling.mount, container.mounts)),
+    )
+    warnings += (
+        f"{service.place}: {service.path} has no label {name} under deploy.labels: its placeholder is left empty"
+        for name in sorted(filling.missing)
+    )
+    return filled
+
+
+class _Filling:
+    """The labels of one service, and what has been asked of them."""
+
+    def __init__(self, labels: Mapping[str, str], service: Section) -> None:
+        self._labels = labels
+        self._service = service
+        self._characters = 0
+        self.missing: set[str] = set()
+
+    def mount(self, mount: Mount) -> Mount:
+        volume = mount.volume
+        if volume is not None:
+            volume = replace(volume, options=self._values(volume.options), labels=self._values(volume.labels))
+        return replace(mount, source=self.text(mount.source), target=self.text(mount.target), volume=volume)
+
+    def text(self, text: str) -> str:
+        if ".Service.Labels" not in text:
+            return text
+        names = names_in(text)
+        values = {name: self._value(found) for name in names if (found := _LABEL.fullmatch(name))}
+        filled = filled_in(text, values)
+        if names_in(filled) != [name for name in names if name not in values]:
+            message = f"{self._service.path}: the braces of a label that is filled in would be taken for a placeholder"
+            raise failure(self._service.place, message, _WRITE_IT)
+        return filled
+
+    def _values(self, texts: Mapping[str, str]) -> dict[str, str]:
+        return {name: self.text(text) for name, text in texts.items()}
+
+    def _value(self, found: re.Match[str]) -> str:
+        name = "".join(found.groups(""))
+        if name not in self._labels:
+            self.missing.add(name)
+        value = self._labels.get(name, "")
+        self._characters += len(value)
+        if self._characters > CHARACTERS_MAX:
+            message = f"{self._service.path}: the labels that are filled in have more than {CHARACTERS_MAX} characters"
+            raise failure(self._service.place, message, "Hand long texts over as a config.")
+        return value
