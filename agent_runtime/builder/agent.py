@@ -5,6 +5,7 @@ import os
 import socket
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from functools import partial
 from pathlib import Path
 
 from pyswarm.agent_runtime.builder.conversation import Conversation, Question
@@ -50,7 +51,7 @@ async def _serve(listener: socket.socket, talk: Conversation, agent: str, turn: 
             connection, _ = await asyncio.get_running_loop().sock_accept(listener)
         try:
             with connection:
-                await in_own_task(_forward(connection, talk, agent), name="ssh-agent")
+                await in_own_task(partial(_forward, connection, talk, agent), name="ssh-agent")
         except* (OSError, SwarmError) as failures:
             log.info("a connection to an ssh agent has broken", agent=agent, error=failures.exceptions[0])
 

@@ -11,6 +11,7 @@ from itertools import islice
 from pyswarm.proto.codec.told_lines import one_by_one
 from pyswarm.proto.errors import NotFound, SwarmError
 from pyswarm.proto.log import get_logger
+from pyswarm.proto.own_task import in_own_task
 from pyswarm.proto.rpc.client import ManagerPool
 from pyswarm.proto.v1 import logs_pb2 as pb
 from pyswarm.proto.v1 import logs_pb2_grpc
@@ -43,17 +44,12 @@ class LogPublisher:
         """Listen until cancelled; when the connection is lost, subscriptions end and managers ask again."""
         while True:
             await self._has_contact.wait()
-            # In a task of its own, for the reason of `in_own_task` and one more: when the session moves on to another
-            # manager, a stream that was only being opened is cancelled, which must not end this task.
-            async with asyncio.TaskGroup() as group:
-                group.create_task(self._until_lost(), name="log-subscriptions")
+            try:
+                # When the session moves on to another manager, a stream that was only being opened is cancelled.
+                await in_own_task(self._listen, name="log-subscriptions")
+            except* SwarmError as group:
+                log.debug("not listening for log subscriptions", reason=str(group.exceptions[0]))
             await asyncio.sleep(RETRY_SECONDS)
-
-    async def _until_lost(self) -> None:
-        try:
-            await self._listen()
-        except* SwarmError as group:
-            log.debug("not listening for log subscriptions", reason=str(group.exceptions[0]))
 
     async def _listen(self) -> None:
         serving: dict[str, set[asyncio.Task[None]]] = {}

@@ -108,7 +108,7 @@ class Sessions:
             self._session_id = ""
             await self._may_try()
             try:
-                await in_own_task(self._session(), name="session")
+                await in_own_task(self._session, name="session")
             except* SwarmError as group:
                 error = _first(group)
                 self._contact.failed(error, manager=self._pool.address)

@@ -7,6 +7,7 @@ the order in which its source gets them. Sources that were too slow are asked on
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from contextlib import aclosing, suppress
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -137,7 +138,7 @@ class _Attempt:
         try:
             async for step in call:
                 try:
-                    await in_own_task(self._layers(step.missing), name="layers")
+                    await in_own_task(partial(self._layers, step.missing), name="layers")
                 except* (SwarmError, _NoSource) as failures:
                     failure = failures.exceptions[0]
                 if isinstance(failure, _NoSource):
