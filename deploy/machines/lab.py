@@ -12,7 +12,7 @@ from pyswarm.deploy.lab.lab import LABS, Lab, LabNotFound
 from pyswarm.deploy.lab.machine import LabHost
 from pyswarm.deploy.lab.topology import LabPlan
 from pyswarm.deploy.machines.port import Context, DeployError, Machine, MachineState, Offer, Price, Role, Wish
-from pyswarm.deploy.machines.shells import Done, Shell, too_slow
+from pyswarm.deploy.machines.shells import COMMAND_SECONDS, Done, Shell, too_slow
 from pyswarm.proto.errors import Unreachable
 
 
@@ -109,7 +109,7 @@ class LabProvider:
 class LabShell:
     host: LabHost
 
-    def run(self, *arguments: str, input: bytes | Path = b"", timeout_seconds: float = 60.0) -> Done:
+    def run(self, *arguments: str, input: bytes | Path = b"", timeout_seconds: float = COMMAND_SECONDS) -> Done:
         assert isinstance(input, bytes), "a lab installs no package"
         self._must_run()
         try:

@@ -14,6 +14,9 @@ from typing import Protocol
 
 from pyswarm.proto.errors import FailedPrecondition, Unreachable
 
+COMMAND_SECONDS = 180.0
+"""For a throttled machine. One that is gone is found out sooner, by ssh's own signs of life."""
+
 _SCRIPTS = Path(__file__).with_name("scripts")
 _SSH_FAILED = 255
 _AS_ROOT = 'if [ "$(id -u)" = 0 ]; then exec "$@"; else exec sudo -n -- "$@"; fi'
@@ -41,7 +44,7 @@ class Done:
 
 
 class Shell(Protocol):
-    def run(self, *arguments: str, input: bytes | Path = b"", timeout_seconds: float = 60.0) -> Done:
+    def run(self, *arguments: str, input: bytes | Path = b"", timeout_seconds: float = COMMAND_SECONDS) -> Done:
         """Run a command as root. Raises Unreachable where the machine does not let us in, or time runs out."""
 
     def command(self, *arguments: str, has_terminal: bool = False) -> Sequence[str]:
@@ -58,11 +61,11 @@ class SshShell:
     flags: tuple[str, ...] = ()
     """Of ssh: `-i`, `-J`, `-o UserKnownHostsFile=…`."""
 
-    def run(self, *arguments: str, input: bytes | Path = b"", timeout_seconds: float = 60.0) -> Done:
+    def run(self, *arguments: str, input: bytes | Path = b"", timeout_seconds: float = COMMAND_SECONDS) -> Done:
         return self._carried(self.command(*arguments), input, timeout_seconds)
 
     def run_as_user(self, *arguments: str) -> Done:
-        return self._carried(self._ssh(arguments, has_terminal=False), b"", 60.0)
+        return self._carried(self._ssh(arguments, has_terminal=False), b"", COMMAND_SECONDS)
 
     def command(self, *arguments: str, has_terminal: bool = False) -> Sequence[str]:
         return self._ssh(["sh", "-c", _AS_ROOT, "sh", *arguments], has_terminal=has_terminal)
@@ -89,7 +92,7 @@ class SshShell:
 
 
 def run_script(
-    shell: Shell, name: str, *arguments: str, input: bytes | Path = b"", timeout_seconds: float = 60.0
+    shell: Shell, name: str, *arguments: str, input: bytes | Path = b"", timeout_seconds: float = COMMAND_SECONDS
 ) -> Done:
     """Run one of `scripts/`. Its text is always the same: what differs goes in as arguments."""
     text = "".join((_SCRIPTS / f"{each}.sh").read_text() for each in ("first", name))

@@ -4,14 +4,13 @@ from collections.abc import Collection, Mapping, Sequence
 from typing import Any
 
 from pyswarm.deploy.machines.port import DeployError, Machine, MachineState, Role
-from pyswarm.deploy.machines.shells import Done
+from pyswarm.deploy.machines.shells import COMMAND_SECONDS, Done
 from pyswarm.deploy.machines.steps.deployment import Deployment, succeeded
 from pyswarm.deploy.machines.steps.picture import Picture, node_of, objects_in, picture_of
 from pyswarm.proto.errors import SwarmError, Unreachable
 
 _NAMES_AT_ONCE = 1000
 """The words of a remote command are one argument, of 128 KiB at most."""
-_COMMAND_SECONDS = 180.0
 
 
 class Cluster:
@@ -58,15 +57,15 @@ class Cluster:
         done = self._on(machine, "raft", "status", "--format", "json")
         return next(iter(objects_in(done.output)), None) if done.status == 0 else None
 
-    def run(self, *arguments: str, timeout_seconds: float = _COMMAND_SECONDS) -> str:
+    def run(self, *arguments: str, timeout_seconds: float = COMMAND_SECONDS) -> str:
         """Return the last line that the command prints on the manager of the last picture."""
         done = self.attempt(*arguments, timeout_seconds=timeout_seconds)
         return last_line(succeeded(done, f"{self.manager.id}: {' '.join(('pyswarm', *arguments))} has failed"))
 
-    def attempt(self, *arguments: str, timeout_seconds: float = _COMMAND_SECONDS) -> Done:
+    def attempt(self, *arguments: str, timeout_seconds: float = COMMAND_SECONDS) -> Done:
         return self._on(self.manager, *arguments, timeout_seconds=timeout_seconds)
 
-    def _on(self, machine: Machine, *arguments: str, timeout_seconds: float = _COMMAND_SECONDS) -> Done:
+    def _on(self, machine: Machine, *arguments: str, timeout_seconds: float = COMMAND_SECONDS) -> Done:
         return self._deployment.provider.shell(machine).run("pyswarm", *arguments, timeout_seconds=timeout_seconds)
 
 
