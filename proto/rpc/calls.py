@@ -9,12 +9,14 @@ import enum
 from collections.abc import AsyncIterator, Callable, Generator, Iterator, Sequence
 from contextlib import contextmanager
 from typing import Any
+from weakref import WeakSet
 
 import grpc
 import grpc.aio
 
 from pyswarm.proto.codec.errors import from_status
 from pyswarm.proto.errors import SwarmError, Unreachable
+from pyswarm.proto.rpc.core_calls import hear_out, let_go
 from pyswarm.proto.rpc.tls_reasons import HUNG_UP, tls_reason
 
 CALL_SECONDS = 15.0
@@ -101,6 +103,8 @@ class UnderWay:
 
     def __init__(self) -> None:
         self.waited_for: Waiting | None = None
+        self.lasting: WeakSet[Any] = WeakSet()
+        """Calls that may be kept beyond their end: streams by their readers, those that failed by their errors."""
         self._calls: set[Any] = set()
         self._idle = asyncio.Event()
 
@@ -109,6 +113,9 @@ class UnderWay:
         self._calls.add(call)
         try:
             yield
+        except BaseException:
+            self.lasting.add(call)
+            raise
         finally:
             self._calls.discard(call)
             if not self._calls:
@@ -164,6 +171,10 @@ class _UnaryCall:
 
 
 class _StreamedResponse(_Translating):
+    def _answers(self, call: Any) -> AsyncIterator[Any]:
+        self.under_way.lasting.add(call)
+        return self._translated(call)
+
     async def _translated(self, call: Any) -> AsyncIterator[Any]:
         try:
             with self.translated_errors():
@@ -175,37 +186,14 @@ class _StreamedResponse(_Translating):
 
 class _UnaryStream(_StreamedResponse, grpc.aio.UnaryStreamClientInterceptor):  # type: ignore[type-arg]
     async def intercept_unary_stream(self, continuation: Any, details: Any, request: Any) -> Any:
-        return self._translated(await continuation(details, request))
-
-
-class _HeardOut:
-    """The core's side of a call with streamed requests: a write that fails is not taken for how the call ended.
-
-    Whoever writes when the peer has ended the call fails, and gRPC then puts "Internal error from Core" in the place of
-    what the peer said last (grpc/grpc#36066). With this, the failed write waits for that instead.
-    """
-
-    def __init__(self, core: Any) -> None:
-        self._core = core
-
-    def __getattr__(self, name: str) -> Any:
-        return getattr(self._core, name)
-
-    def set_internal_error(self, reason: str) -> None:
-        # A write that the core did not even begin is another matter: nothing more may be heard of such a call.
-        if not reason.startswith('Failed "execute_batch"'):
-            self._core.set_internal_error(reason)
-
-
-async def _begin_streaming(continuation: Any, details: Any, requests: Any) -> Any:
-    call = await continuation(details, requests)
-    call._cython_call = _HeardOut(call._cython_call)
-    return call
+        return self._answers(await continuation(details, request))
 
 
 class _StreamStream(_StreamedResponse, grpc.aio.StreamStreamClientInterceptor):  # type: ignore[type-arg]
     async def intercept_stream_stream(self, continuation: Any, details: Any, requests: Any) -> Any:
-        return self._translated(await _begin_streaming(continuation, details, requests))
+        call = await continuation(details, requests)
+        hear_out(call)
+        return self._answers(call)
 
 
 class _Answered:
@@ -230,7 +218,8 @@ class _Answered:
 
 class _StreamUnary(_Translating, grpc.aio.StreamUnaryClientInterceptor):  # type: ignore[type-arg]
     async def intercept_stream_unary(self, continuation: Any, details: Any, requests: Any) -> Any:
-        call = await _begin_streaming(continuation, details, requests)
+        call = await continuation(details, requests)
+        hear_out(call)
         with self.under_way.entered(call), self.translated_errors():
             return _Answered(await call)
 
@@ -271,6 +260,9 @@ class SwarmChannel(grpc.aio.Channel):
 
     async def close(self, grace: float | None = None) -> None:
         await self._channel.close(grace)
+        lasting = self._translating.under_way.lasting
+        while lasting:
+            let_go(lasting.pop())
 
     def get_state(self, try_to_connect: bool = False) -> grpc.ChannelConnectivity:
         return self._channel.get_state(try_to_connect)

@@ -4,6 +4,7 @@ import asyncio
 import socket
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, ExitStack
+from functools import partial
 from pathlib import Path
 
 import grpc.aio
@@ -43,6 +44,20 @@ async def test_a_closed_port_is_named_with_the_cause_and_what_to_look_at(worker:
                 await call
             assert failed.value.message == f"cannot reach {closed_port}: connection refused"
             assert "firewall" in failed.value.remedy
+
+
+@pytest.mark.parametrize("ask", [renew, listen, partial(publish, names=["a"])], ids=["one", "answers", "requests"])
+async def test_a_closed_channel_connects_no_more_while_the_error_of_its_call_is_kept(worker: Path, ask):
+    with socket.socket() as late:
+        late.bind(("127.0.0.1", 0))
+        late.setblocking(False)
+        async with connect("{}:{}".format(*late.getsockname()), worker) as channel:
+            with pytest.raises(Unreachable) as kept:
+                await ask(channel)
+        late.listen()
+        with pytest.raises(TimeoutError):  # it would try again after 0.1 s
+            await asyncio.wait_for(asyncio.get_running_loop().sock_accept(late), 0.3)
+    assert kept.value.__traceback__ is not None
 
 
 async def test_a_missing_socket_is_named(tmp_path: Path):
