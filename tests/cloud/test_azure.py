@@ -41,7 +41,7 @@ def test_from_the_template_to_a_stack_that_answers_and_back(packages: Built, clo
         # The fake, at the metadata service's address of this network, answers a machine and not its containers.
         run = ("pyswarm", "run", "--rm")
         assert manager.name in first.check(*run, "--network", "host", IMAGE, *_ASK_WHO_IT_IS)
-        assert first.run(*run, IMAGE, "busybox", "timeout", "10", *_ASK_WHO_IT_IS).status in (124, 143)
+        assert first.run(*run, "--init", IMAGE, "busybox", "timeout", "10", *_ASK_WHO_IT_IS).status in (124, 143)
 
         tell("the manager reboots")
         before = first.check("cat", "/var/lib/pyswarm/node.json")
