@@ -62,6 +62,9 @@ COMING_UP_SECONDS_MAX: Final = 600.0
 RESTART_SECONDS: Final = 30.0
 """How long an agent may take to come back that was told to end and has said so, as for an upgrade."""
 
+RESTART_PERIODS: Final = 6
+"""Or so many of the periods that the administrator has set, if that is longer: a long one is for slow machines."""
+
 ANNOUNCEMENT_SECONDS: Final = 1.0
 """How long it may take to say so: waiting for longer would make of the word what it is to excuse."""
 

@@ -17,6 +17,7 @@ from pyswarm.proto.silence import (
     LATENESS_SECONDS_MAX,
     NEW_LEADER_SECONDS,
     OUTAGE_RETURN_SECONDS,
+    RESTART_PERIODS,
     RESTART_SECONDS,
     RETURNS_PER_SECOND,
     grace_seconds,
@@ -111,7 +112,7 @@ class Liveness:
 
     def pause(self, node_id: str, *, now: float) -> None:
         """The node has said that it will be silent for a while: until it opens another session."""
-        self._heard[node_id].away_until = now + RESTART_SECONDS
+        self._heard[node_id].away_until = now + max(RESTART_SECONDS, RESTART_PERIODS * self._wanted_period)
 
     def is_current(self, node_id: str, session_id: str) -> bool:
         heard = self._heard.get(node_id)

@@ -221,12 +221,14 @@ class Agent:
 
     async def _first_look(self) -> None:
         """Wait for the runtime and learn which containers there are, before any task is judged."""
+        told = ""
         while True:
             try:
                 self._containers = {c.id: c for c in await self._at.runtime.containers()}
                 return
             except Unavailable as error:
-                log.warning("waiting for the runtime", reason=error.message)
+                if told != (told := error.message):
+                    log.warning("waiting for the runtime", reason=told)
                 await asyncio.sleep(WATCH_RETRY_SECONDS)
 
     async def _watch_containers(self) -> None:

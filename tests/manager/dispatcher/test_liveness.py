@@ -170,3 +170,10 @@ def test_whatever_happened_a_node_expires_exactly_at_its_own_deadline(steps: lis
             assert table.expired(now=now) == late
         earliest = min((table._deadline(heard) for heard in table._heard.values()), default=None)
         assert table.next_deadline() == earliest
+
+
+def test_a_restart_may_take_longer_where_the_period_was_set_for_slow_machines():
+    table = Liveness(30.0)
+    table.register("n1", "s1", now=0.0)
+    table.pause("n1", now=0.0)
+    assert (table.expired(now=179.0), table.expired(now=180.0)) == ([], ["n1"])
