@@ -13,10 +13,9 @@ from lib.source import ROOT
 pytestmark = pytest.mark.e2e
 
 PYTHONS = os.environ.get("PYTHONS", sys.executable).split()
-LOWEST = [
-    needed.replace(">=", "==")
-    for needed in tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["dependencies"]
-]
+_PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
+OF_CLOUDS = [needed for extra in ("aws", "azure") for needed in _PROJECT["optional-dependencies"][extra]]
+LOWEST = [needed.replace(">=", "==") for needed in (*_PROJECT["dependencies"], *OF_CLOUDS)]
 _IMPORT_ALL = """
 import importlib, pathlib, pyswarm
 top = pathlib.Path(pyswarm.__path__[0])
@@ -48,8 +47,8 @@ def test_what_pip_installs_runs_a_lab(what: str, python: str, beside: list[str],
         "git": f"git+file://{ROOT}",
     }[what]
     run(python, "-m", "venv", "--without-pip", tmp_path)
-    run(sys.executable, "-m", "pip", "--python", tmp_path / "bin/python", "install", "--quiet", source, *beside)
-    run(tmp_path / "bin/python", "-c", _IMPORT_ALL)
+    install = (sys.executable, "-m", "pip", "--python", tmp_path / "bin/python", "install", "--quiet")
+    run(*install, source, *beside)
     pyswarm, name = tmp_path / "bin/pyswarm", ("--name", f"pip{os.getpid():x}")
     version = run(pyswarm, "--version").split()[-1]
     assert "unknown" not in version
@@ -61,3 +60,5 @@ def test_what_pip_installs_runs_a_lab(what: str, python: str, beside: list[str],
         assert shown.count(version) == 2
     finally:
         run(pyswarm, "lab", "down", *name, "--if-exists")
+    run(*install, *OF_CLOUDS)
+    run(tmp_path / "bin/python", "-c", _IMPORT_ALL)
