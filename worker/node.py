@@ -22,6 +22,7 @@ import signal
 from pyswarm.proto import lock_file
 from pyswarm.proto import log as logging
 from pyswarm.proto.errors import FailedPrecondition, SwarmError
+from pyswarm.proto.interpreter import must_be_fit_for_a_node
 from pyswarm.proto.paths import NodePaths
 from pyswarm.proto.timeouts import repair_timeouts
 from pyswarm.worker.supervisor.log_files import keep_logs_small
@@ -81,6 +82,7 @@ def main() -> None:
     logging.configure(component="pyswarmd")
     paths = NodePaths.from_environment(arguments.root)
     try:
+        must_be_fit_for_a_node()
         _only_one(paths)
         repair_timeouts()
         asyncio.run(supervise(paths))

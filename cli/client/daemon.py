@@ -10,6 +10,7 @@ from pyswarm.cli.client.here import must_be_here
 from pyswarm.cli.client.supervisor import ask
 from pyswarm.cli.settings import Settings
 from pyswarm.proto.errors import FailedPrecondition, Unavailable
+from pyswarm.proto.interpreter import must_be_fit_for_a_node
 
 START_TIMEOUT_SECONDS = 60.0
 UNIT_TIMEOUT_SECONDS = 450.0
@@ -30,6 +31,7 @@ async def ensure_running(settings: Settings) -> None:
         await _start_unit()
         await _until_it_answers(settings, None, see=f"`journalctl -u {UNIT}`")
         return
+    must_be_fit_for_a_node()
     started = _start_in_background(settings)
     await _until_it_answers(settings, started, see=str(settings.paths.logs / "pyswarmd.log"))
 

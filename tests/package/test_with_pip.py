@@ -12,7 +12,12 @@ from lib.source import ROOT
 
 pytestmark = pytest.mark.e2e
 
-PYTHONS = os.environ.get("PYTHONS", sys.executable).split()
+PYTHONS = [
+    python
+    for python in os.environ.get("PYTHONS", sys.executable).split()
+    if subprocess.run([python, "-c", "from os import pidfd_open"], capture_output=True, check=False).returncode == 0
+]
+"""Without conda's: they can build packages, and run no node."""
 _PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
 OF_CLOUDS = [needed for extra in ("aws", "azure") for needed in _PROJECT["optional-dependencies"][extra]]
 LOWEST = [needed.replace(">=", "==") for needed in (*_PROJECT["dependencies"], *OF_CLOUDS)]

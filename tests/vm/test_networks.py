@@ -129,6 +129,8 @@ def test_docker_in_swarm_mode_shares_the_machine_and_the_port(cluster: Cluster) 
     worker.check("iptables", "-P", "FORWARD", "DROP")  # as Docker sets it where it is the first to forward
     await_all_ways(cluster)
     worker.shell("docker swarm leave --force; systemctl stop docker.socket docker containerd")
+    # Docker may end before it has removed its tunnel, which keeps the port open.
+    worker.run("bash", "-c", "for each in /run/docker/netns/*; do nsenter --net=$each ip link delete vxlan0; done")
 
 
 def test_leaving_leaves_nothing_of_the_networks(cluster: Cluster) -> None:
@@ -136,7 +138,7 @@ def test_leaving_leaves_nothing_of_the_networks(cluster: Cluster) -> None:
         machine.check("pyswarm", "leave", "--force")
         traces = machine.run("bash", "-c", TRACES).output.splitlines()
         ours = ("pyswarm", "psw", "fwmark", "240.0.", ":4789", ":4790")
-        assert [line for line in traces if any(word in line for word in ours)] == []
+        assert [line for line in traces if any(word in line for word in ours)] == [], machine.address
 
 
 def test_the_parts_that_this_kernel_alone_can_run_pass_their_own_tests(pair: tuple[CabledMachine, ...]) -> None:
