@@ -21,6 +21,7 @@ from pyswarm.manager.scheduler.refusals import Refusals
 from pyswarm.manager.tasks.placement import satisfies
 from pyswarm.proto.codec.constraint import parse_constraint
 from pyswarm.proto.model.objects import Revision, Task
+from pyswarm.proto.model.spec import Placement
 
 Placed = tuple[Task, str, str]
 """A task, the id of its node or "", and why it has none."""
@@ -33,6 +34,32 @@ FEW_NODES: Final = 50
 
 FEW_TASKS: Final = 50
 """For so many it does not pay to find out which nodes meet their constraints, if most do."""
+
+_NO_WISHES: Final = Placement()
+
+
+def place_plainly(task: Task, revision: Revision, table: NodeTable, now: float) -> str:
+    """Book the first task of a service that wishes for nothing on the emptiest node, and return that node's id.
+
+    "" leaves it to the long way, which comes to the same node. Where thousands of services have one task each, that
+    way takes a seventh more time.
+    """
+    template = revision.task_template
+    if (
+        task.node_id
+        or template.placement != _NO_WISHES
+        or template.networks
+        or template.container_spec.mounts
+        or template.resources.reservations.generic
+        or table.keepers_away
+        or table.apart(revision, now)
+    ):
+        return ""
+    info = _pool(1, revision, table, None, "")[0].emptiest()
+    if info is None or not has_room(info, revision, None):
+        return ""
+    table.book(task, info, revision)
+    return info.node.id
 
 
 def place_emptiest(

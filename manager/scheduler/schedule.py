@@ -12,7 +12,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from msgspec.structs import replace
 
 from pyswarm.manager.scheduler.company import Company, company_for
-from pyswarm.manager.scheduler.emptiest import Placed, place_emptiest
+from pyswarm.manager.scheduler.emptiest import Placed, place_emptiest, place_plainly
 from pyswarm.manager.scheduler.filters import explain, means_the_same, refusal
 from pyswarm.manager.scheduler.home import keeps_data, settled_by_data
 from pyswarm.manager.scheduler.nodes import NodeTable
@@ -48,6 +48,9 @@ def schedule(seen: Snapshot, waiting: Iterable[Task], *, now: float, table: Node
     for revision, tasks in _in_turn(seen, groups):
         if len(tasks) > 1:
             tasks.sort(key=lambda t: (t.slot, t.node_id, t.id))
+        elif node_id := place_plainly(tasks[0], revision, table, now):
+            changes.append(Update(replace(tasks[0], updated_at=now, status=assigned, node_id=node_id)))
+            continue
         needs_pieces = revision.task_template.resources.reservations.generic
         company = company_for(seen, revision, table)
         networks = stored_ids(references) if (references := revision.task_template.networks) else ()

@@ -167,9 +167,13 @@ def addresses_held(task: Task) -> tuple[str, ...]:
     return task.addresses if task.status.state <= TaskState.RUNNING else ()
 
 
+_RUNNING: Final = TaskState.RUNNING
+"""Python 3.11 takes 50 ns to find a member of an enum, and this one is asked for twice in each write of a task."""
+
+
 def _running_for(task: Task) -> str:
     """Return the id of the service for which a task runs, as it shall; else ""."""
-    if task.status.state is TaskState.RUNNING and TaskState.RUNNING <= task.desired_state <= TaskState.COMPLETE:
+    if task.status.state is _RUNNING and _RUNNING <= task.desired_state <= TaskState.COMPLETE:
         return task.service_id
     return ""
 

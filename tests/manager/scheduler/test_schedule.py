@@ -1,5 +1,6 @@
 """Choosing nodes: what refuses a node, what ranks it, and what a task is told that fits nowhere."""
 
+import random
 from collections import Counter
 
 import pytest
@@ -155,6 +156,23 @@ def test_the_same_plan_comes_out_of_the_same_snapshot():
     web = a_service("web")
     objects = [web, a_revision(web), *(a_node(f"n{n}") for n in range(9)), *(pending(web, s) for s in range(1, 30))]
     assert place(*objects) == place(*reversed(objects))
+
+
+@pytest.mark.parametrize("seed", range(10))
+def test_the_short_way_for_services_of_one_task_changes_no_choice(seed: int, monkeypatch: pytest.MonkeyPatch):
+    dice = random.Random(seed)
+    objects: list[object] = [a_node(f"n{n}", cpus=dice.randint(1, 4)) for n in range(5)]
+    objects.append(a_node("drained", availability=Availability.DRAIN))
+    for n in range(25):
+        wish = dice.choice([{}, {}, {"constraints": ("node.id!=n1",)}, {"reserve_cpus": dice.randint(1, 3)}])
+        service = a_service(f"s{n}", **wish)
+        objects += [service, a_revision(service), pending(service, 1)]
+        if dice.random() < 0.3:
+            node_id = f"n{dice.randrange(5)}"
+            objects.append(a_task(f"s{n}-2", service=service, slot=2, state=TaskState.RUNNING, node_id=node_id))
+    by_the_short_way = place(*objects)
+    monkeypatch.setitem(schedule.__globals__, "place_plainly", lambda *_: "")
+    assert place(*objects) == by_the_short_way
 
 
 @pytest.mark.parametrize(
