@@ -72,7 +72,7 @@ class _Ended:
         return self._initial_metadata
 
     async def receive_serialized_message(self) -> Any:
-        return grpc.aio.EOF
+        return grpc.aio.EOF  # type: ignore[attr-defined]  # the stubs lack it
 
     async def send_serialized_message(self, message: bytes) -> None:
         """Nobody hears it; the writer learns that from the status."""

@@ -168,8 +168,8 @@ def test_the_short_way_for_services_of_one_task_changes_no_choice(seed: int, mon
         service = a_service(f"s{n}", **wish)
         objects += [service, a_revision(service), pending(service, 1)]
         if dice.random() < 0.3:
-            node_id = f"n{dice.randrange(5)}"
-            objects.append(a_task(f"s{n}-2", service=service, slot=2, state=TaskState.RUNNING, node_id=node_id))
+            node = f"n{dice.randrange(5)}"
+            objects.append(a_task(f"s{n}-2", service=service, slot=2, state=TaskState.RUNNING, node=node))
     by_the_short_way = place(*objects)
     monkeypatch.setitem(schedule.__globals__, "place_plainly", lambda *_: "")
     assert place(*objects) == by_the_short_way
