@@ -42,7 +42,7 @@ def place_plainly(task: Task, revision: Revision, table: NodeTable, now: float) 
     """Book the first task of a service that wishes for nothing on the emptiest node, and return that node's id.
 
     "" leaves it to the long way, which comes to the same node. Where thousands of services have one task each, that
-    way takes a seventh more time.
+    way takes about a tenth more time.
     """
     template = revision.task_template
     if (

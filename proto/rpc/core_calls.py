@@ -14,7 +14,7 @@ def hear_out(call: Any) -> None:
 def let_go(call: Any) -> None:
     """End a call whose channel is closed, and free the core's side of it.
 
-    The core goes on connecting for a closed channel while it has any of its calls (grpc/grpc#42125), and a call lasts
+    The core goes on connecting for a closed channel while it has any of its calls (grpcio 1.85), and a call lasts
     as long as the traceback of its error. An agent that had tried in vain for a while would dial for all its attempts
     at once, and keep a slow manager from ever greeting it.
     """

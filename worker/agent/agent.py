@@ -227,8 +227,9 @@ class Agent:
                 self._containers = {c.id: c for c in await self._at.runtime.containers()}
                 return
             except Unavailable as error:
-                if told != (told := error.message):
-                    log.warning("waiting for the runtime", reason=told)
+                if error.message != told:
+                    log.warning("waiting for the runtime", reason=error.message)
+                told = error.message
                 await asyncio.sleep(WATCH_RETRY_SECONDS)
 
     async def _watch_containers(self) -> None:
