@@ -8,7 +8,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import replace
 
 from pyswarm.deploy.machines import artefacts, records
-from pyswarm.deploy.machines.port import Artefact, DeployError, Machine, MachineState
+from pyswarm.deploy.machines.port import Artefact, DeployError, Loss, Machine, MachineState
 from pyswarm.deploy.machines.shells import run_script
 from pyswarm.deploy.machines.steps.choices import in_turn, is_manager, missing_managers, surplus, votes
 from pyswarm.deploy.machines.steps.cluster import Cluster, last_line, no_answer
@@ -26,7 +26,13 @@ def upgrade(
     """Without an artefact, as in a lab, the daemons are restarted from the installation that they run from."""
     before, say = deployment.record, deployment.say
     wish = replace(before.wish, artefact=artefact)
-    for warning in deployment.provider.check(wish):
+    warnings = deployment.provider.check(wish)
+    if loss := next((each for each in warnings if isinstance(each, Loss)), None):
+        raise DeployError(
+            f"{wish.name} cannot be upgraded as it is: at any change, {loss}",
+            remedy=f"Make a backup. Then `pyswarm deploy up {before.provider} --name {wish.name}` asks, and does so.",
+        )
+    for warning in warnings:
         say(f"Warning: {warning}")
     cluster = Cluster(deployment)
     picture = cluster.picture()

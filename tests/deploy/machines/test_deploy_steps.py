@@ -164,6 +164,13 @@ def test_an_upgrade_takes_followers_then_the_leader_then_workers_and_nobody_twic
     assert world.there["w3"].version == "2"
 
 
+def test_an_upgrade_never_has_the_provider_delete_machines(user: User, monkeypatch: pytest.MonkeyPatch):
+    world = user.has()
+    monkeypatch.setattr(world, "check", lambda wish: [Loss("all is made anew.")])
+    assert "at any change, all is made anew." in user.types("upgrade --package @2 --yes", status=1)
+    assert world.done == []
+
+
 def test_a_package_that_does_not_come_up_costs_one_node_however_often_it_is_tried(user: User):
     world = user.has()
     for _ in range(2):
