@@ -12,7 +12,6 @@ import click
 from pyswarm.deploy.lab import demo
 from pyswarm.deploy.lab.lab import Lab, LabNotFound
 from pyswarm.deploy.lab.machine import CommandFailed
-from pyswarm.proto.interpreter import must_be_fit_for_a_node
 
 _name = click.option("--name", default="lab", show_default=True, help="Which lab.")
 
@@ -52,7 +51,6 @@ def lab() -> None:
 @click.option("--bare", is_flag=True, help="Form the cluster, but deploy nothing.")
 @_explained
 def up(name: str, managers: int | None, workers: int | None, bare: bool) -> None:
-    must_be_fit_for_a_node()
     started = time.monotonic()
     if managers is None and workers is None and name in Lab.names():
         cluster = Lab.load(name)

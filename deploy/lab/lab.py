@@ -24,6 +24,7 @@ from pyswarm.deploy.lab.process import ProcessHandle
 from pyswarm.deploy.lab.registry import start_registry
 from pyswarm.deploy.lab.switch import Switch
 from pyswarm.deploy.lab.topology import HostPlan, LabPlan
+from pyswarm.proto.interpreter import must_be_fit_for_a_node
 
 LABS = Path("/var/lib/pyswarm-lab")
 API_PORT = 2377
@@ -52,6 +53,7 @@ class Lab:
     @classmethod
     def create(cls, name: str, *, managers: int, workers: int, labs: Path = LABS) -> "Lab":
         """Return the lab `name`, new or as it is. Raises ValueError when it exists with other hosts."""
+        must_be_fit_for_a_node()
         plan = LabPlan.of(name, managers=managers, workers=workers)
         try:
             lab = cls.load(name, labs=labs)
@@ -124,6 +126,7 @@ class Lab:
 
     def start_network(self) -> None:
         """Start the switch and the registry, if they do not run. A new switch means new wires: hosts reboot."""
+        must_be_fit_for_a_node()
         if not self.switch.is_running:
             for host in self.hosts.values():
                 host.kill()

@@ -1,9 +1,14 @@
 """What `pyswarm lab` makes of its words; the labs themselves are used by every end-to-end test."""
 
+import os
+from pathlib import Path
+
 import click
 import pytest
 
 from pyswarm.deploy.lab.cli import execute, lab
+from pyswarm.deploy.lab.lab import Lab
+from pyswarm.proto.errors import FailedPrecondition
 
 
 @pytest.mark.parametrize(
@@ -26,3 +31,10 @@ def test_each_commands_help_ends_with_an_example_that_it_takes(name: str) -> Non
     example = command.get_help(click.Context(command)).splitlines()[-1].split()
     assert example[:3] == ["pyswarm", "lab", name]
     command.make_context(name, example[3:])
+
+
+def test_a_python_that_cannot_run_a_node_makes_no_lab(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.delattr(os, "pidfd_open")
+    with pytest.raises(FailedPrecondition, match=r"built without os\.pidfd_open"):
+        Lab.create("trial", managers=1, workers=0, labs=tmp_path)
+    assert Lab.names(tmp_path) == []
