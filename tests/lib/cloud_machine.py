@@ -65,7 +65,8 @@ class CloudMachine(Machine):
         subprocess.run(["cp", "--sparse=always", "--reflink=auto", disk, self._disk], check=True)
         files = {
             "/etc/pyswarm/config.toml": _SLOW_CONSENSUS,
-            "/etc/pyswarm/boot.env": f"PYSWARM_HEARTBEAT=30s\n{environment}\n",
+            "/etc/pyswarm/boot.env": f"PYSWARM_HEARTBEAT=60s\n{environment}\n",
+            "/etc/dpkg/dpkg.cfg.d/emulated": "force-unsafe-io\n",
             "/etc/cloud/cloud.cfg.d/98-own.cfg": f"{_AS_CLOUD_IMAGES}system_info: {{default_user: {{name: {user}}}}}\n",
         }
         if data_link:
