@@ -68,6 +68,8 @@ lab-down: build
 
 # --- tests: `make test` is what decides; the others are its parts
 
+# What an interrupted run leaves on the machine is removed.
+PYTEST = $(PY) tests/tidily.py $(PY) -m pytest
 # tests/conftest.py says what is tested one after the other.
 SIDE_BY_SIDE = -n 2 --dist loadgroup
 
@@ -77,27 +79,27 @@ test-prerequisites: dev
 
 .PHONY: test test-long test-quick test-e2e lint
 test: test-prerequisites
-	@$(PY) -m pytest -q $(SIDE_BY_SIDE) tests -m "not long"
+	@$(PYTEST) -q $(SIDE_BY_SIDE) tests -m "not long"
 
 # Tests that need a lab or a kernel of their own, or wait for real timeouts. CI runs them.
 test-long: test-prerequisites cloud-mocks
-	@$(PY) -m pytest -q $(SIDE_BY_SIDE) tests -m long
+	@$(PYTEST) -q $(SIDE_BY_SIDE) tests -m long
 
 test-quick: test-prerequisites
-	@$(PY) -m pytest -q $(SIDE_BY_SIDE) tests -m "not kernel and not e2e and not long"
+	@$(PYTEST) -q $(SIDE_BY_SIDE) tests -m "not kernel and not e2e and not long"
 
 test-e2e: test-prerequisites
-	@$(PY) -m pytest -q tests/e2e
+	@$(PYTEST) -q tests/e2e
 
 # The procedures of docs/guides/operating-managers.md after 120 days, on new disks and full ones; needs the git history.
 .PHONY: walks
 walks: test-prerequisites
-	@$(PY) -m pytest -q tests/e2e/walks.py $(OPTIONS)
+	@$(PYTEST) -q tests/e2e/walks.py $(OPTIONS)
 
 # A lab of the last release, built from the repository's history, is upgraded node by node under load.
 .PHONY: test-upgrade
 test-upgrade: test-prerequisites
-	@$(PY) -m pytest -q tests/e2e/upgrade.py
+	@$(PYTEST) -q tests/e2e/upgrade.py
 
 # Faults against real managers, with the histories of their clients judged. `make test` holds a short run of it.
 ROUNDS ?= 1000
@@ -121,41 +123,41 @@ sim-cluster: dev
 # The runtime's daemon killed at each step of a container's life, its spawner at any moment. CI holds a few.
 .PHONY: kills
 kills: test-prerequisites
-	@KILL_ROUNDS=$(ROUNDS) $(PY) -m pytest -q -s --timeout 0 tests/agent_runtime/container/test_killed_anywhere.py
+	@KILL_ROUNDS=$(ROUNDS) $(PYTEST) -q -s --timeout 0 tests/agent_runtime/container/test_killed_anywhere.py
 
 # The same at each step of a build, a commit and a prune of the build cache.
 .PHONY: kills-build
 kills-build: test-prerequisites
-	@KILL_PLACES=0 $(PY) -m pytest -q -s -m long --timeout 0 tests/agent_runtime/builder/test_killed_builds.py
+	@KILL_PLACES=0 $(PYTEST) -q -s -m long --timeout 0 tests/agent_runtime/builder/test_killed_builds.py
 
 # Damaged layer archives and any config.json, many more than `make test` tries.
 EXAMPLES ?= 20000
 .PHONY: fuzz
 fuzz: test-prerequisites
-	@FUZZ_EXAMPLES=$(EXAMPLES) $(PY) -m pytest -q --timeout 0 tests/agent_runtime/image/test_extract_fuzz.py \
+	@FUZZ_EXAMPLES=$(EXAMPLES) $(PYTEST) -q --timeout 0 tests/agent_runtime/image/test_extract_fuzz.py \
 	  tests/agent_runtime/bundle/test_config_validation.py
 
 # A node in a virtual machine with Debian, systemd and cgroup v2 alone: docs/guides/virtual-machine.md. Not part of `make test`.
 .PHONY: vm-test
 vm-test: test-prerequisites
 	@deploy/install-prerequisites.sh mmdebstrap qemu-system-x86
-	@$(PY) -m pytest -q tests/vm $(OPTIONS)
+	@$(PYTEST) -q tests/vm $(OPTIONS)
 
 # `pyswarm deploy` on mocks of AWS and Azure, whose machines are virtual ones here: docs/guides/cloud-machines.md.
 .PHONY: cloud-test
 cloud-test: test-prerequisites cloud-mocks
 	@deploy/install-prerequisites.sh binutils mmdebstrap qemu-system-x86 openssh-client
-	@$(PY) -m pytest -q -s tests/cloud $(OPTIONS)
+	@$(PYTEST) -q -s tests/cloud $(OPTIONS)
 
 # What `make package` builds, installed in throw-away Debians, by pip, and under systemd in a virtual machine. Debian 13
 # needs a Python 3.13 among PYTHONS. The short form, for CI: the .deb on a copy of this machine in memory.
 .PHONY: test-package test-package-short
 test-package: test-prerequisites package
 	@deploy/install-prerequisites.sh mmdebstrap
-	@PYSWARM_PACKAGES=$(CURDIR)/dist PYTHONS="$(PYTHONS)" $(PY) -m pytest -q tests/package tests/vm/test_package.py $(OPTIONS)
+	@PYSWARM_PACKAGES=$(CURDIR)/dist PYTHONS="$(PYTHONS)" $(PYTEST) -q tests/package tests/vm/test_package.py $(OPTIONS)
 
 test-package-short: test-prerequisites
-	@$(PY) -m pytest -q tests/package -k "checksums or copy-deb"
+	@$(PYTEST) -q tests/package -k "checksums or copy-deb"
 
 # The tests that crun, runc and podman have for themselves, run on our runtime, and commands of Docker's beside runc.
 SUITES ?= crun runc podman docker
@@ -167,7 +169,7 @@ test-peers: test-prerequisites
 # few. DOCKERFILES=FOLDER compares how those files are read with BuildKit's own parser, too.
 .PHONY: test-images
 test-images: test-prerequisites
-	@ALL_IMAGES=1 $(PY) -m pytest -q tests/peers/images tests/agent_runtime/image/test_killed_image_store.py \
+	@ALL_IMAGES=1 $(PYTEST) -q tests/peers/images tests/agent_runtime/image/test_killed_image_store.py \
 	  tests/agent_runtime/builder/test_killed_builds.py $(OPTIONS)
 	@$(if $(DOCKERFILES),$(PY) tests/peers/images/dockerfiles.py $(DOCKERFILES))
 

@@ -16,8 +16,8 @@ def census() -> dict[str, frozenset[str]]:
     """Return what there is on the machine now, by kind."""
     return {
         "process": frozenset(_processes()),
-        "mount": frozenset(line.split()[4] for line in _lines("/proc/self/mountinfo")),
-        "cgroup": frozenset(_cgroups()),
+        "mount": mounts(),
+        "cgroup": cgroups(),
         "network namespace": frozenset(_network_namespaces()),
         "link": frozenset(path.name for path in Path("/sys/class/net").iterdir()),
         "nft table": frozenset(_output("nft", "list", "tables")),
@@ -59,9 +59,13 @@ def _ancestors() -> set[int]:
     return pids
 
 
-def _cgroups() -> list[str]:
+def mounts() -> frozenset[str]:
+    return frozenset(line.split()[4] for line in _lines("/proc/self/mountinfo"))
+
+
+def cgroups() -> frozenset[str]:
     roots = [line.split()[4] for line in _lines("/proc/self/mountinfo") if line.split(" - ")[1].startswith("cgroup")]
-    return [str(path) for root in roots for path in Path(root).glob("pyswarm*")]
+    return frozenset(str(path) for root in roots for path in Path(root).glob("pyswarm*"))
 
 
 def _network_namespaces() -> set[str]:

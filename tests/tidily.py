@@ -1,0 +1,86 @@
+"""Run a command, and when it has ended remove what it has left on the machine, also after Ctrl-C or a crash.
+
+    python tests/tidily.py COMMAND…
+
+Daemons and containers are made to outlive whoever starts them, and pytest kills a process that tests when it takes 10 s
+to tidy up. Here all orphans become this process's children, so it ends those and no others. The exit status is the
+command's: the leak check of `conftest.py` has spoken by then.
+"""
+
+import fcntl
+import os
+import signal
+import subprocess
+import sys
+import tempfile
+from contextlib import suppress
+from pathlib import Path
+
+from lib import leaks
+
+from pyswarm.agent_runtime.kernel import numbers, syscalls
+from pyswarm.deploy.lab.cgroups import remove_cgroup_tree
+
+_FOLDERS = ("pyswarm-", "pytest-of-")
+"""How the folders of tests begin, in the folder for temporary files."""
+
+
+def run(command: list[str]) -> int:
+    """Return the status as a shell tells it. Meanwhile orphans are reaped, as init would."""
+    syscalls.prctl(numbers.PR_SET_CHILD_SUBREAPER, 1)
+    child = os.posix_spawnp(command[0], command, os.environ, setsigdef=[signal.SIGPIPE, signal.SIGXFSZ])
+    # The terminal tells the command by itself.
+    for number in (signal.SIGINT, signal.SIGHUP):
+        signal.signal(number, signal.SIG_IGN)
+    signal.signal(signal.SIGTERM, lambda number, _: os.kill(child, number))
+    while (ended := os.wait())[0] != child:
+        pass
+    signal.signal(signal.SIGTERM, signal.SIG_IGN)
+    status = os.waitstatus_to_exitcode(ended[1])
+    return status if status >= 0 else 128 - status
+
+
+def end_orphans() -> None:
+    """Their children become ours in turn. One in a frozen cgroup ends only when that is thawed."""
+    while orphans := Path(f"/proc/self/task/{os.getpid()}/children").read_text().split():
+        for pid in orphans:
+            os.kill(int(pid), signal.SIGKILL)
+            _thaw(pid)
+        os.wait()
+
+
+def _thaw(pid: str) -> None:
+    for line in Path("/proc", pid, "cgroup").read_text().splitlines():
+        _, controller, path = line.split(":", 2)
+        if controller == "freezer" and path.startswith("/pyswarm"):
+            with suppress(FileNotFoundError):  # it has ended, and its cgroup was removed
+                Path(f"/sys/fs/cgroup/freezer{path}/freezer.state").write_text("THAWED")
+
+
+def remove(mounts: frozenset[str], cgroups: frozenset[str]) -> None:
+    """Remove those of the mounts that are in tests' folders, and the cgroups that no process is in."""
+    folders = tuple(str(Path(tempfile.gettempdir(), start)) for start in _FOLDERS)
+    for mount in sorted((each for each in mounts if each.startswith(folders)), reverse=True):
+        subprocess.run(["umount", "--lazy", mount], check=False)
+    used = {Path(top).name for top in cgroups if any(map(Path.read_text, Path(top).rglob("cgroup.procs")))}
+    for name in {Path(top).name for top in cgroups} - used:
+        remove_cgroup_tree(name)
+
+
+def main() -> int:
+    if os.geteuid() != 0:
+        os.execvp(sys.argv[1], sys.argv[1:])
+    lock = os.open(tempfile.gettempdir(), os.O_RDONLY)
+    fcntl.flock(lock, fcntl.LOCK_SH)
+    mounts, cgroups = leaks.mounts(), leaks.cgroups()
+    status = run(sys.argv[1:])
+    end_orphans()
+    # Mounts and cgroups do not say whose they are: beside another run they stay.
+    with suppress(BlockingIOError):
+        fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        remove(leaks.mounts() - mounts, leaks.cgroups() - cgroups)
+    return status
+
+
+if __name__ == "__main__":
+    sys.exit(main())
