@@ -20,11 +20,11 @@ from pathlib import Path
 from typing import Any
 
 from pyswarm.proto import log as logging
+from pyswarm.proto.codec.name_servers import OWN_RESOLVER
 from pyswarm.proto.paths import NodePaths
 from pyswarm.proto.timeouts import repair_timeouts
 from pyswarm.worker.names.names import Names
 from pyswarm.worker.network import namespaces
-from pyswarm.worker.network.data_path import NAME_SERVER
 from pyswarm.worker.supervisor.membership import Membership
 from pyswarm.worker.supervisor.processes import Process
 from pyswarm.worker.supervisor.server import SupervisorServer
@@ -46,7 +46,7 @@ class NamesNode:
         for path in (self.machine, overlay, *self.containers.values()):
             namespaces.furnish(path, lambda: None)
         _ip(self.machine, "link set lo up")
-        outer = ["link set lo up", f"address add {NAME_SERVER}/32 dev lo"]
+        outer = ["link set lo up"]
         for name, address in CONTAINERS.items():
             outer += [
                 f"link add to-{name} up type veth peer name eth0 netns {self.containers[name]}",
@@ -56,7 +56,10 @@ class NamesNode:
         _ip(overlay, *outer)
         for name, address in CONTAINERS.items():
             inner = ["link set lo up", "link set eth0 up", f"address add {address}/20 dev eth0"]
-            _ip(self.containers[name], *inner, f"route add default via {GATEWAY}")
+            ways = [f"route add {to} via {GATEWAY}" for to in ("default", f"{OWN_RESOLVER} table local")]
+            _ip(self.containers[name], *inner, *ways)
+        for path in (overlay, *self.containers.values()):
+            namespaces.within(path, lambda: Path("/proc/sys/net/ipv4/conf/all/route_localnet").write_text("1"))
 
     def take_down(self) -> None:
         self.end_supervisor(signal.SIGKILL)

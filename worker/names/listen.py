@@ -10,9 +10,9 @@ import socket
 import sys
 from pathlib import Path
 
+from pyswarm.proto.codec.name_servers import OWN_RESOLVER
 from pyswarm.proto.paths import NodePaths
 from pyswarm.worker.network import namespaces
-from pyswarm.worker.network.data_path import NAME_SERVER
 from pyswarm.worker.supervisor.names_sockets import NamesSockets
 
 WAITING_BYTES = 4 << 20
@@ -45,7 +45,7 @@ def _at_port_53() -> tuple[socket.socket, socket.socket]:
     for each in (datagrams, listener):
         # The worker may still be furnishing the namespace.
         each.setsockopt(socket.IPPROTO_IP, _IP_FREEBIND, True)
-        each.bind((NAME_SERVER, 53))
+        each.bind((OWN_RESOLVER, 53))
     listener.listen(WAITING_CONNECTIONS)
     return datagrams, listener
 

@@ -1,4 +1,4 @@
-"""The worker's side of names: tell `pyswarm-names` what the node knows, and lead containers' questions to it.
+"""The worker's side of names: tell `pyswarm-names` what the node knows, and who may ask.
 
 It answers nothing itself. The server is pyswarmd's, and runs from the first container that is admitted until the node
 has had no network for a while. The way to it, and the namespace that it listens in, are the overlay's.
@@ -7,19 +7,21 @@ has had no network for a while. The way to it, and the namespace that it listens
 import asyncio
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from ipaddress import ip_address
+from contextlib import closing
+from ipaddress import IPv4Address, ip_address
 from pathlib import Path
 from typing import TypeVar
 
 from pyswarm.proto.codec.name_servers import OWN_RESOLVER, is_on_loopback
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument
 from pyswarm.proto.paths import NodePaths
-from pyswarm.worker.names import entries, rules, tables
+from pyswarm.worker.names import entries, rules
 from pyswarm.worker.names.demand import Demand
 from pyswarm.worker.names.names_file import Writer, admitted_in
 from pyswarm.worker.names.records import Admitted, Dismissed, Record
 from pyswarm.worker.network import namespaces
 from pyswarm.worker.network.looking import keep_looking
+from pyswarm.worker.network.nft import PacketFilter
 from pyswarm.worker.network.views import Changes, Views
 
 T = TypeVar("T")
@@ -135,9 +137,10 @@ class Names:
         before = self._admitted.get(admitted.container_id)
         kept = before.redirects if before is not None else ()
         admitted = admitted._replace(redirects=kept if redirects is None else redirects)
-        redirected = admitted.redirects
-        is_unchanged = before is not None and (before.address, *kept) == (admitted.address, *redirected)
-        tables.lead_questions(Path(admitted.namespace), admitted.address, redirected, is_unchanged=is_unchanged)
+        if servers := [IPv4Address(each) for each in admitted.redirects]:
+            _run_in(Path(admitted.namespace), rules.redirecting(IPv4Address(admitted.address), servers))
+        elif kept:
+            _run_in(Path(admitted.namespace), rules.REMOVAL)
         self._admitted[admitted.container_id] = admitted
         self._write([admitted])
         self._limit_floods()
@@ -145,14 +148,14 @@ class Names:
     def _limit_floods(self) -> None:
         overlay = self._paths.overlay_namespace
         if (inode := overlay.stat().st_ino) != self._limited:
-            tables.run_in(overlay, rules.limiting())
+            _run_in(overlay, rules.limiting())
             self._limited = inode
 
     def _dismiss(self, container_id: str) -> None:
         if (admitted := self._admitted.get(container_id)) is None:
             return
         if admitted.redirects and namespaces.is_pinned(Path(admitted.namespace)):
-            tables.run_in(Path(admitted.namespace), rules.REMOVAL)
+            _run_in(Path(admitted.namespace), rules.REMOVAL)
         del self._admitted[container_id]
         self._write([Dismissed(container_id)])
 
@@ -168,6 +171,14 @@ class Names:
         assert self._views is not None, "nothing is written before `converge`"
         yield from entries.of_views(self._views)
         yield from self._admitted.values()
+
+
+def _run_in(namespace: Path, script: str) -> None:
+    def run() -> None:
+        with closing(PacketFilter()) as packet_filter:
+            packet_filter.run(script)
+
+    namespaces.within(namespace, run)
 
 
 def _checked(address: str) -> str:

@@ -1,10 +1,10 @@
-"""The packet filter's rules for names that few namespaces get, as nft scripts (pure). The usual: rewriting.py."""
+"""The rules for names, as nft scripts (pure). Most containers need none: they have a route to the server."""
 
 from collections.abc import Sequence
 from ipaddress import IPv4Address
 from typing import Final
 
-from pyswarm.worker.network.data_path import NAME_SERVER
+from pyswarm.proto.codec.name_servers import OWN_RESOLVER
 
 TABLE: Final = "pyswarm_names"
 REMOVAL: Final = f"add table ip {TABLE}\ndelete table ip {TABLE}\n"
@@ -14,22 +14,20 @@ PACKETS_A_SECOND = 50_000
 
 
 def redirecting(address: IPv4Address, servers: Sequence[IPv4Address]) -> str:
-    """Return what is added for a container that began without a network, and still asks the `servers` it got then.
+    """Return the table of a container that began without a network, and still asks the `servers` it got then.
 
     The answer has to come from the one that was asked, which only connection tracking remembers.
     """
     asked = ", ".join(map(str, sorted(set(servers))))
     return f"""\
-flush chain ip {TABLE} untracked
-insert rule ip {TABLE} answers ct status dnat accept
-table ip {TABLE} {{
+{REMOVAL}table ip {TABLE} {{
   chain redirected {{
     type nat hook output priority -100;
-    ip daddr {{ {asked} }} meta l4proto {{ tcp, udp }} th dport 53 dnat to {NAME_SERVER}
+    ip daddr {{ {asked} }} meta l4proto {{ tcp, udp }} th dport 53 dnat to {OWN_RESOLVER}
   }}
   chain known {{
     type nat hook postrouting priority srcnat;
-    ip daddr {NAME_SERVER} snat to {address}
+    ct status dnat ip daddr {OWN_RESOLVER} snat to {address}
   }}
 }}
 """
@@ -43,7 +41,7 @@ def limiting() -> str:
   set askers {{ type ipv4_addr; flags dynamic, timeout; timeout 1m; size 65535; }}
   chain floods {{
     type filter hook input priority raw;
-    ip daddr {NAME_SERVER} udp dport 53 update @askers {{ ip saddr {limit} }} drop
+    ip daddr {OWN_RESOLVER} udp dport 53 update @askers {{ ip saddr {limit} }} drop
   }}
 }}
 """

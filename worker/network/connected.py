@@ -10,12 +10,11 @@ from collections.abc import Collection, Iterable, Mapping
 from contextlib import suppress
 from pathlib import Path
 
-from pyswarm.proto.codec.name_servers import RESOLVER_FILES, name_servers
+from pyswarm.proto.codec.name_servers import OWN_RESOLVER, RESOLVER_FILES, name_servers
 from pyswarm.proto.codec.own_ids import is_own_id
 from pyswarm.proto.model.network_views import Endpoint
 from pyswarm.worker.names.names import Names
 from pyswarm.worker.network import namespaces
-from pyswarm.worker.network.data_path import NAME_SERVER
 from pyswarm.worker.network.node_network import NodeNetwork
 from pyswarm.worker.network.overlay.overlay import Overlay
 from pyswarm.worker.network.views import Changes, Views
@@ -123,7 +122,7 @@ def _of_own(endpoints: Iterable[Endpoint | None], network_id: str, views: Views)
 def asking_address() -> str:
     """Return the address that questions for names come from in the calling thread's namespace."""
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as asking:
-        asking.connect((NAME_SERVER, 53))  # chooses a route, and sends nothing
+        asking.connect((OWN_RESOLVER, 53))  # chooses a route, and sends nothing
         return str(asking.getsockname()[0])
 
 

@@ -8,9 +8,6 @@ MESH_VNI: Final = 16_000_002
 ENCRYPTED_VNI: Final = 16_000_003
 """At the upper end: Docker on the same machine shares the port, and counts its networks up from 4096."""
 
-NAME_SERVER: Final = "169.254.113.53"
-"""Where `pyswarm-names` listens, in the overlay namespace."""
-
 _STAND_INS = int(IPv4Address("240.0.0.0"))
 
 

@@ -10,9 +10,9 @@ from pyswarm.worker.network import netlink
 from pyswarm.worker.network.netlink import attribute, nested, text
 from pyswarm.worker.network.scripts import Table
 
-NEW_TABLE, GET_TABLE, DELETE_TABLE, NEW_CHAIN, GET_CHAIN, NEW_RULE, GET_RULE, GET_GENERATION = 0, 1, 2, 3, 4, 6, 7, 16
-CREATE, APPEND = 0x400, 0x800
+GET_TABLE, GET_CHAIN, GET_RULE, GET_GENERATION = 1, 4, 7, 16
 
+_CREATE = 0x400
 _BEGIN, _END, _NFTABLES = 16, 17, 10
 _NEW_ELEMENTS, _DELETE_ELEMENTS = 12, 14
 _FAMILIES = {"": 0, "inet": 1, "ip": 2, "netdev": 5, "bridge": 7, "ip6": 10}
@@ -44,4 +44,4 @@ def element(table: Table, name: str, parts: Iterable[bytes], *, is_gone: bool) -
     attributes = text(1, table.name) + text(2, name) + nested(3, nested(1, nested(1, attribute(1, key))))
     if is_gone:
         return message(_DELETE_ELEMENTS, table.family, attributes)
-    return message(_NEW_ELEMENTS, table.family, attributes, flags=CREATE)
+    return message(_NEW_ELEMENTS, table.family, attributes, flags=_CREATE)

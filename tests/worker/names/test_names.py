@@ -116,17 +116,17 @@ def test_more_addresses_than_fit_are_truncated_and_all_told_over_tcp(node: Names
 
 
 @pytest.mark.usefixtures("names")
-def test_two_questions_from_one_port_are_both_answered_and_not_tracked(node: NamesNode) -> None:
+@pytest.mark.parametrize("firewall", ["", "policy drop; ct state established accept;"])
+def test_two_questions_from_one_port_are_both_answered(node: NamesNode, firewall: str) -> None:
     container = node.containers["a"]
-    said_in(container, "nft", "table ip own { chain out { type filter hook output priority 0; ct state new; }; }")
+    assert said_in(container, "nft", "list", "ruleset") == "", "nothing is translated, so nothing can race for an entry"
+    said_in(container, "nft", f"table ip own {{ chain in {{ type filter hook input priority 0; {firewall} }}; }}")
     with node.socket_in("a") as asker:
         asker.connect(RESOLVER)
         for _ in range(200):
             asker.send(question("db", "A"))
             asker.send(question("db", "AAAA"))
             assert [len(heard(asker).answer) for _ in range(2)] == [1, 0]
-
-    assert said_in(container, "cat", "/proc/sys/net/netfilter/nf_conntrack_count") == "0\n"
     said_in(container, "nft", "delete table ip own")
 
 
@@ -181,19 +181,12 @@ async def test_a_container_that_began_without_a_network_is_answered_by_whom_it_a
     assert said_in(container, "nft", "list", "ruleset") == ""
 
 
-async def test_rules_stay_as_they_are_until_the_container_asks_from_another_address(
-    node: NamesNode, names: Names
-) -> None:
-    container, listing = node.containers["a"], ("nft", "--handle", "list", "ruleset")
-    before = said_in(container, *listing)
-
-    await names.admit("a", container, address=CONTAINERS["a"], dns_servers=[])
-    assert said_in(container, *listing) == before
-    await names.admit("a", container, address="10.0.0.77", dns_servers=[])
-
-    assert before.count(f"ip saddr set {CONTAINERS['a']} ") == 2
-    assert said_in(container, *listing).count("ip saddr set 10.0.0.") == 2
-    assert said_in(container, *listing).count("ip saddr set 10.0.0.77 ") == 2
+@pytest.mark.usefixtures("names")
+def test_a_program_that_asks_from_its_own_address_is_answered(node: NamesNode) -> None:
+    with node.socket_in("a") as asker:
+        asker.bind((CONTAINERS["a"], 0))
+        asker.sendto(question("db"), RESOLVER)
+        assert heard(asker).answer
 
 
 async def test_a_server_that_is_no_address_is_refused(node: NamesNode, names: Names) -> None:

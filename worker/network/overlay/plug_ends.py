@@ -2,16 +2,19 @@
 
 Each end has the other as its one neighbour, for good. Nobody ever asks who has an address, so no entry can be stale,
 and none counts towards the 1,024 neighbours that all namespaces of a machine share.
+
+The name server's address, 127.0.0.11, is routed over the link: a rule that led there would cost every packet of the
+container time. No other address of the loopback comes that way, because the overlay namespace passes none on.
 """
 
 import string
 
+from pyswarm.proto.codec.name_servers import OWN_RESOLVER
 from pyswarm.proto.model.network_views import NetworkSettings
 from pyswarm.worker.network import rtnetlink
-from pyswarm.worker.network.data_path import NAME_SERVER
 from pyswarm.worker.network.machine.plan import hardware_address_of
 from pyswarm.worker.network.overlay.layout import host_length, subnets_of, with_twin
-from pyswarm.worker.network.rtnetlink import Neighbour, Request, Route
+from pyswarm.worker.network.rtnetlink import LOCAL_TABLE, Neighbour, Request, Route
 
 _GATEWAY6 = "fe80::1"
 
@@ -33,8 +36,11 @@ def inner_requests(address: str, network: NetworkSettings, link: str, index: int
         ]
     # Questions leave by the link with the lowest number, also once the first one has been taken away.
     metric = int(link[len(link.rstrip(string.digits)) :] or 0)
-    names = Route(NAME_SERVER, 32, index, network.gateway, is_on_link=True, source=address, metric=metric)
-    return [*requests, rtnetlink.put_route(names)]
+    # In the table that is looked at first, which has all other addresses of the loopback.
+    names = Route(
+        OWN_RESOLVER, 32, index, network.gateway, is_on_link=True, source=address, table=LOCAL_TABLE, metric=metric
+    )
+    return [*requests, rtnetlink.route_loopback_addresses(index), rtnetlink.put_route(names)]
 
 
 def outer_neighbours(address: str, network: NetworkSettings, index: int, hardware_address: str) -> list[Neighbour]:

@@ -21,13 +21,12 @@ from pyswarm.worker.network.machine.plan import hardware_address_of
 from pyswarm.worker.network.overlay import plug_ends
 from pyswarm.worker.network.overlay.layout import PLUG_PREFIX, link_mtu, plug_name
 from pyswarm.worker.network.overlay.space import Space
-from pyswarm.worker.network.rtnetlink import ALIAS_BYTES, GONE, Door, Link, Route
+from pyswarm.worker.network.rtnetlink import ALIAS_BYTES, GONE, LOCAL_TABLE, Door, Link, Route
 
 log = get_logger(__name__)
 
 _PASSAGE_SECONDS = 2.0
 _LOOK_AGAIN_SECONDS = 0.0002
-_LOCAL_TABLE = 255
 
 
 class Plug(NamedTuple):
@@ -168,7 +167,7 @@ class Plugs:
         if network.subnet6:
             # The kernel makes an IPv6 address one that receives when it comes to it.
             twin = routes[-1].destination
-            _await(lambda: any(route.destination == twin for route in inside.routes(_LOCAL_TABLE)), plug)
+            _await(lambda: any(route.destination == twin for route in inside.routes(LOCAL_TABLE)), plug)
 
     def _mtu(self, network: NetworkSettings) -> int:
         return link_mtu(network, self._data_path.address, self._data_path.mtu)

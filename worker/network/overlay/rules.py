@@ -7,7 +7,7 @@ N, and one that comes or goes changes three elements at most.
 
 from typing import Final, NamedTuple
 
-from pyswarm.worker.network.data_path import NAME_SERVER
+from pyswarm.proto.codec.name_servers import OWN_RESOLVER
 from pyswarm.worker.network.overlay.layout import ENCRYPTED_TUNNEL, ENCRYPTING_DEVICE, PLAIN_TUNNEL, PLUG_PREFIX, VOID
 
 TABLE: Final = "pyswarm_overlay"
@@ -85,7 +85,7 @@ def _hooked(ip: str) -> dict[str, list[str]]:
     reset = "meta l4proto tcp reject with tcp reset"
     foreign = f'iifname "{PLAIN_TUNNEL}" {pair} != @{PLAIN} drop'
     # For IPv6 that is what `rp_filter` does for IPv4.
-    plugs_own = f"ip daddr != {NAME_SERVER}" if ip == "ip" else "fib saddr . iif oif exists"
+    plugs_own = f"ip daddr != {OWN_RESOLVER}" if ip == "ip" else "fib saddr . iif oif exists"
     chains = {
         "arriving": [
             "type filter hook prerouting priority -300; policy accept;",
@@ -120,14 +120,16 @@ def _hooked(ip: str) -> dict[str, list[str]]:
         ],
     }
     if ip == "ip":
-        question = f"{plugs} ip daddr {NAME_SERVER} meta l4proto {{ tcp, udp }} th dport 53"
+        question = f"{plugs} ip daddr {OWN_RESOLVER} meta l4proto {{ tcp, udp }} th dport 53"
         wrapped = f'iifname "{ENCRYPTING_DEVICE}" ip daddr 240.0.0.0/4 meta l4proto udp'
         # Tracked, two questions from one port race for their entry, and one of them is lost.
         chains["arriving"] += [f"{question} notrack", f"{wrapped} notrack"]
-        chains["entering"] += [f"{question} accept", f"{wrapped} accept"]
+        chains["entering"] += [
+            f"{each} accept" for each in (question, wrapped, f"ip daddr {OWN_RESOLVER} {family.echo}")
+        ]
         chains["leaving"] = [
             "type filter hook output priority -300; policy accept;",
-            f"ip saddr {NAME_SERVER} meta l4proto {{ tcp, udp }} th sport 53 notrack",
+            f"ip saddr {OWN_RESOLVER} meta l4proto {{ tcp, udp }} th sport 53 notrack",
             f'oifname "{ENCRYPTING_DEVICE}" notrack',
         ]
     else:

@@ -9,7 +9,6 @@ from pathlib import Path
 from pyswarm.proto.log import get_logger
 from pyswarm.proto.model.network_views import NetworkSettings
 from pyswarm.worker.network import namespaces, rtnetlink
-from pyswarm.worker.network.data_path import NAME_SERVER
 from pyswarm.worker.network.overlay.layout import VOID, host_length, with_twin
 from pyswarm.worker.network.rtnetlink import EXISTS, GONE, LOOPBACK_INDEX, Door, Retired, Route
 
@@ -24,6 +23,8 @@ _OF_IPV4 = {
     "ipv4/conf/default/rp_filter": 1,
     "ipv4/conf/all/accept_local": 0,
     "ipv4/conf/default/accept_local": 0,
+    # The name server's address is one of the loopback. Of all else for those or from them, no rule lets any through.
+    "ipv4/conf/all/route_localnet": 1,
     "ipv4/conf/all/send_redirects": 0,
     "ipv4/conf/default/send_redirects": 0,
     # The link that leads nowhere has no carrier.
@@ -78,7 +79,7 @@ class Space:
             self.door.ask([rtnetlink.set_link(VOID, up=True, mtu=_VOID_MTU)])
         own = (each for each in self.door.addresses() if each.link == LOOPBACK_INDEX)
         had = {each.address for each in own if each.prefix_length == host_length(each.address)} - {"::1"}
-        wanted = {NAME_SERVER, *(address for network in networks for address in with_twin(network.gateway, network))}
+        wanted = {address for network in networks for address in with_twin(network.gateway, network)}
         self._change_addresses(had - wanted, wanted - had)
         return [Route(anywhere, 0, void.ifindex) for anywhere in (("0.0.0.0", "::") if self.has_ipv6 else ("0.0.0.0",))]
 

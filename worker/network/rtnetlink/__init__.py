@@ -20,6 +20,7 @@ from pyswarm.worker.network.rtnetlink.links import (
     port_isolated,
     port_sends_back,
     port_up,
+    route_loopback_addresses,
     set_hardware_address,
     set_link,
 )
@@ -35,6 +36,7 @@ from pyswarm.worker.network.rtnetlink.retired import Retired
 from pyswarm.worker.network.rtnetlink.routing import (
     BLACKHOLE,
     KERNEL_PROTOCOL,
+    LOCAL_TABLE,
     MAIN_TABLE,
     STATIC_PROTOCOL,
     UNREACHABLE,
@@ -56,6 +58,7 @@ __all__ = [
     "EXISTS",
     "GONE",
     "KERNEL_PROTOCOL",
+    "LOCAL_TABLE",
     "LOOPBACK_INDEX",
     "MAIN_TABLE",
     "STATIC_PROTOCOL",
@@ -92,6 +95,7 @@ __all__ = [
     "put_fdb_entry",
     "put_neighbour",
     "put_route",
+    "route_loopback_addresses",
     "set_hardware_address",
     "set_link",
 ]

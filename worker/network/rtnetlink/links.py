@@ -1,4 +1,4 @@
-"""Requests about links, and what the kernel tells of one (pure). Formats: linux/if_link.h, linux/veth.h."""
+"""Requests about links, and what the kernel tells of one (pure). Formats: linux/if_link.h, linux/veth.h, linux/ip.h."""
 
 import socket
 import struct
@@ -14,6 +14,7 @@ _STATE_UP = 6
 _INFO_KIND, _INFO_DATA, _INFO_PORT_KIND, _INFO_PORT_DATA, _VETH_PEER = 1, 2, 4, 5, 1
 _PORT_SENDS_BACK, _PORT_ISOLATED = 4, 33
 _VXLAN_ID, _VXLAN_LOCAL, _VXLAN_LEARNING, _VXLAN_PORT, _VXLAN_LOCAL6 = 1, 4, 7, 15, 17
+_OF_FAMILIES, _IPV4_SETTINGS, _ROUTE_LOCALNET = 26, 1, 26
 _UP = 0x1
 
 LOOPBACK_INDEX = 1
@@ -112,6 +113,12 @@ def set_link(name: str, *, up: bool = False, mtu: int = 0, alias: str = "", name
 def set_hardware_address(name: str, address: str) -> Request:
     """The kernel forgets the link's neighbours then, also permanent ones."""
     return _NEWLINK, 0, _link(name) + wire.hardware(_ADDRESS, address)
+
+
+def route_loopback_addresses(index: int) -> Request:
+    """Let a link carry packets from and for 127.0.0.0/8, as its setting `route_localnet` does."""
+    settings = nested(socket.AF_INET, nested(_IPV4_SETTINGS, wire.number(_ROUTE_LOCALNET, 1)))
+    return _NEWLINK, 0, _link(index=index) + nested(_OF_FAMILIES, settings)
 
 
 def port_up(name: str, *, bridge: int) -> Request:

@@ -17,7 +17,7 @@ _SCOPE_LINK, _SCOPE_ANY = 253, 255
 _ON_LINK = 4
 _USUAL_METRIC: dict[int, int] = {socket.AF_INET: 0, socket.AF_INET6: 1024}
 
-MAIN_TABLE = 254
+MAIN_TABLE, LOCAL_TABLE = 254, 255
 KERNEL_PROTOCOL, STATIC_PROTOCOL = 2, 4
 """What a route or a rule names as its maker."""
 

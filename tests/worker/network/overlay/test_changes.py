@@ -12,11 +12,11 @@ import pytest
 from lib.overlay_nodes import NETWORKS, PATIENCE_SECONDS, PORT, Node, Nodes, caller_seen, endpoint, port_of
 from msgspec.structs import replace
 
+from pyswarm.proto.codec.name_servers import OWN_RESOLVER
 from pyswarm.proto.errors import AlreadyExists, FailedPrecondition, Internal, InvalidArgument, NotFound, Unavailable
 from pyswarm.proto.model.network_views import NetworkNews, NetworkService, NetworkSettings
 from pyswarm.worker.network import namespaces
 from pyswarm.worker.network.conntrack import Conntrack
-from pyswarm.worker.network.data_path import NAME_SERVER
 from pyswarm.worker.network.nft import PacketFilter
 from pyswarm.worker.network.overlay.space import Space
 
@@ -49,8 +49,7 @@ def test_nothing_is_set_up_without_a_network_and_no_port_is_open_without_a_peer(
     nodes.tell(NetworkNews("front", gone_endpoints=(FAR.address,)))
     assert not has_port(node)
     nodes.tell(gone=("front",))
-    assert NAME_SERVER in (addresses := node.router.ip("address"))
-    assert "10.0.0.1" not in addresses
+    assert "10.0.0.1" not in node.router.ip("address")
     nodes.run(node.overlay.unplug(CLIENT.container_id))
     nodes.run(node.overlay.repair())
     assert "veth" not in node.router.ip("-d", "link")
@@ -202,7 +201,7 @@ def test_a_container_that_leaves_one_network_keeps_the_other_and_its_way_to_name
     nodes.run(nodes[1].overlay.unplug(CLIENT.container_id, network_id="front"))
     assert nodes.run(nodes[1].overlay.plugged())[CLIENT.container_id] == {"back"}
     assert caller_seen(both, db, "10.0.16.2") == "10.0.16.3"
-    assert "dev eth1 src 10.0.16.3" in both.ip("route", "get", NAME_SERVER)
+    assert "dev eth1 src 10.0.16.3" in both.ip("route", "get", OWN_RESOLVER)
 
 
 def test_a_link_that_cannot_be_is_refused_with_its_cause_and_leaves_nothing(nodes: Nodes, tmp_path: Path) -> None:

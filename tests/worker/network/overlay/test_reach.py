@@ -10,9 +10,9 @@ import pytest
 from lib.names_node import until
 from lib.overlay_nodes import PORT, Box, Nodes, caller_seen, endpoint, port_of
 
+from pyswarm.proto.codec.name_servers import OWN_RESOLVER
 from pyswarm.worker.network import netfilter, netlink
 from pyswarm.worker.network.conntrack import Conntrack
-from pyswarm.worker.network.data_path import NAME_SERVER
 from pyswarm.worker.network.netlink import attributes
 from pyswarm.worker.network.rtnetlink import Door
 
@@ -115,7 +115,12 @@ def test_networks_are_apart_also_for_a_container_that_is_on_two(scene: Scene) ->
 
 
 @pytest.mark.parametrize(
-    ("other", "own", "to"), [("10.0.0.3", "10.0.0.2", "10.0.0.4"), ("fd00:a::3", "fd00:a::2", "fd00:a::4")]
+    ("other", "own", "to"),
+    [
+        ("10.0.0.3", "10.0.0.2", "10.0.0.4"),
+        (OWN_RESOLVER, "10.0.0.2", "10.0.0.4"),
+        ("fd00:a::3", "fd00:a::2", "fd00:a::4"),
+    ],
 )
 def test_a_container_cannot_send_from_anothers_address(scene: Scene, other: str, own: str, to: str) -> None:
     server = scene.far.listen(to, kind=UDP)
@@ -129,22 +134,36 @@ def test_a_container_cannot_send_from_anothers_address(scene: Scene, other: str,
 
 def test_questions_reach_the_name_server_untracked(scene: Scene) -> None:
     router = scene.nodes[1].router
-    with router.listen(NAME_SERVER, 53, UDP) as server, router.listen(NAME_SERVER, 53):
-        scene.both.call(NAME_SERVER, 53)
-        asking = scene.both.call(NAME_SERVER, 53, UDP)
+    with router.listen(OWN_RESOLVER, 53, UDP) as server, router.listen(OWN_RESOLVER, 53):
+        scene.both.call(OWN_RESOLVER, 53)
+        asking = scene.both.call(OWN_RESOLVER, 53, UDP)
         asking.send(b"question")
         server.sendto(b"answer", asker := server.recvfrom(16)[1])
         assert (asking.recv(16), asker[0]) == (b"answer", "10.0.0.5")
     with closing(router.run(Conntrack)) as conntrack:
         found = conntrack.conversations(53) + conntrack.conversations(53, protocol="tcp")
-    assert [each for each in found if each.address == NAME_SERVER] == []
+    assert [each for each in found if each.address == OWN_RESOLVER] == []
+
+
+@pytest.mark.parametrize("address", ["127.0.0.1", "127.0.0.2"])
+def test_no_loopback_is_reached_over_a_link_but_at_the_name_servers_port(scene: Scene, address: str) -> None:
+    ports = [port_of(each.listen(address)) for each in (scene.both, scene.nodes[1].router)]
+    way = (f"{address}/32", "via", "10.0.0.1", "dev", "eth0", "onlink", "src", "10.0.0.2", "table", "local")
+    scene.client.ip("route", "prepend", *way)
+    try:
+        for port in ports:
+            with pytest.raises(ConnectionRefusedError):
+                scene.client.call(address, port)
+    finally:
+        scene.client.ip("route", "delete", *way)
 
 
 def test_of_the_overlay_namespace_only_the_own_gateways_ping_is_there_besides(scene: Scene) -> None:
     scene.client.ping("10.0.0.1")
     scene.client.ping("fd00:a::1")
+    scene.client.ping(OWN_RESOLVER)
     port = port_of(scene.nodes[1].router.listen("0.0.0.0"))
-    for address in ("10.0.0.1", NAME_SERVER):
+    for address in ("10.0.0.1", OWN_RESOLVER):
         with pytest.raises(ConnectionRefusedError):
             scene.client.call(address, port)
     scene.client.ip("route", "replace", "10.0.16.0/20", "via", "10.0.0.1", "dev", "eth0", "onlink")
