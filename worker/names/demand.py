@@ -24,9 +24,11 @@ class Demand:
 
     async def make(self) -> None:
         """Return once questions wait for the server or are answered. Raises Unavailable."""
+        namespace = self._paths.overlay_namespace.stat().st_ino
+        if self._served == namespace:
+            return
         try:
             async with asyncio.timeout(START_SECONDS), self._one_at_a_time:
-                namespace = self._paths.overlay_namespace.stat().st_ino
                 while self._served != namespace:
                     if await self._is_started():
                         self._served = namespace

@@ -12,6 +12,7 @@ HEADER = struct.Struct("=IHHII")
 REQUEST, ACK, DUMP = 0x1, 0x4, 0x300
 ERROR, DONE = 2, 3
 
+_ATTRIBUTE = struct.Struct("=HH")
 _NESTED = 0x8000
 _KIND_MASK = 0x3FFF
 
@@ -30,8 +31,8 @@ def messages(datagram: bytes) -> Iterator[tuple[int, int, bytes]]:
 
 
 def attribute(kind: int, value: bytes) -> bytes:
-    padding = b"\0" * (aligned(len(value)) - len(value))
-    return struct.pack("=HH", 4 + len(value), kind) + value + padding
+    length = len(value)
+    return _ATTRIBUTE.pack(4 + length, kind) + value + bytes(-length % 4)
 
 
 def text(kind: int, value: str) -> bytes:
@@ -47,7 +48,7 @@ def nested(kind: int, *attributes: bytes) -> bytes:
     return attribute(kind | _NESTED, b"".join(attributes))
 
 
-_read_head = struct.Struct("=HH").unpack_from
+_read_head = _ATTRIBUTE.unpack_from
 
 
 def attributes(body: bytes, *, until: int = -1) -> dict[int, bytes]:

@@ -5,6 +5,7 @@ Formats: linux/netfilter/nfnetlink.h and nf_tables.h.
 """
 
 from collections.abc import Iterable
+from functools import cache
 
 from pyswarm.worker.network import netlink
 from pyswarm.worker.network.netlink import attribute, nested, text
@@ -41,7 +42,11 @@ def element(table: Table, name: str, parts: Iterable[bytes], *, is_gone: bool) -
     """Return the message that adds an element to a set, or deletes it. Several `parts` are a concatenation."""
     first, *others = parts
     key = b"".join(part.ljust(netlink.aligned(len(part)), b"\0") for part in (first, *others)) if others else first
-    attributes = text(1, table.name) + text(2, name) + nested(3, nested(1, nested(1, attribute(1, key))))
-    if is_gone:
-        return message(_DELETE_ELEMENTS, table.family, attributes)
-    return message(_NEW_ELEMENTS, table.family, attributes, flags=_CREATE)
+    return _before_key(table, name, len(key), is_gone) + key + bytes(-len(key) % 4)
+
+
+@cache
+def _before_key(table: Table, name: str, key_bytes: int, is_gone: bool) -> bytes:
+    attributes = text(1, table.name) + text(2, name) + nested(3, nested(1, nested(1, attribute(1, bytes(key_bytes)))))
+    kind, flags = (_DELETE_ELEMENTS, 0) if is_gone else (_NEW_ELEMENTS, _CREATE)
+    return message(kind, table.family, attributes, flags=flags)[: -netlink.aligned(key_bytes)]

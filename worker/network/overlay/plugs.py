@@ -64,7 +64,8 @@ class Plugs:
 
     def plug(self, plug: Plug, network: NetworkSettings) -> None:
         """Have the link be there and pass packets. A container that had the address before loses its link."""
-        if not namespaces.is_pinned(Path(plug.namespace)):
+        namespace = Path(plug.namespace)
+        if not namespaces.is_pinned(namespace):
             raise NotFound(f"container {plug.container_id} has no network namespace at {plug.namespace}")
         if network.subnet6 and not self._space.has_ipv6:
             raise FailedPrecondition(
@@ -72,7 +73,7 @@ class Plugs:
                 remedy="Start the machine without `ipv6.disable=1`, or keep the service off this node by a constraint.",
             )
         alias = _alias_of(plug)
-        with closing(namespaces.Held(Path(plug.namespace))) as held, held.run(Door) as inside:
+        with closing(namespaces.Held(namespace)) as held, held.run(Door) as inside:
             outer, inner = self._space.door.link(plug_name(plug.address)), inside.link(plug.link)
             if inner is not None and (outer is None or outer.alias != alias):
                 self._space.retired.sweep()  # it may be the other end of one of those
@@ -92,8 +93,7 @@ class Plugs:
             if outer is not None or plug.address in self._by_address:
                 self._cut(plug.address)
             try:
-                self._join(plug, network, held, inside)
-                self._space.door.ask([rtnetlink.set_link(plug_name(plug.address), alias=alias)])
+                self._join(plug, network, held, inside, alias=alias)
             except OSError:
                 self._cut(plug.address)
                 raise
@@ -141,7 +141,7 @@ class Plugs:
             log.warning("a container's link cannot be made again", container=plug.container_id, reason=str(error))
         return self._space.door.link(plug_name(plug.address))
 
-    def _join(self, plug: Plug, network: NetworkSettings, held: namespaces.Held, inside: Door) -> None:
+    def _join(self, plug: Plug, network: NetworkSettings, held: namespaces.Held, inside: Door, *, alias: str) -> None:
         door, name = self._space.door, plug_name(plug.address)
         pair = rtnetlink.new_veth(
             plug.link,
@@ -160,7 +160,8 @@ class Plugs:
         inside.ask(plug_ends.inner_requests(plug.address, network, plug.link, inner.ifindex))
         neighbours = plug_ends.outer_neighbours(plug.address, network, outer.ifindex, plug.hardware_address)
         routes = plug_ends.outer_routes(plug.address, network, outer.ifindex)
-        door.ask([*map(rtnetlink.put_neighbour, neighbours), *map(rtnetlink.put_route, routes)])
+        ways = [*map(rtnetlink.put_neighbour, neighbours), *map(rtnetlink.put_route, routes)]
+        door.ask([*ways, rtnetlink.set_link(name, alias=alias)])
         # The outer end was put up last, and sends at once; that it says so may take a second before Linux 6.8.
         if not inner.carries:
             _await(lambda: inside.carries(plug.link), plug)
