@@ -3,8 +3,8 @@
     python tests/bench/network.py [--rounds 5] [--only packets names …]
 
 Both run the same program (tests/lib/talker.c). A request's cost is processor time, the client's and the server's
-together: the kernel charges its work on a packet to the sender, and other load hardly disturbs that. Rounds alternate,
-and each figure is the best of its rounds. Prints a table, and as its last line one JSON object.
+together: the kernel charges its work on a packet to the sender, and other load hardly disturbs that. They take turns,
+and each ratio is the median of those pairs. Prints a table, and as its last line one JSON object.
 """
 
 import argparse
@@ -35,8 +35,10 @@ from pyswarm.deploy.lab.lab import running_lab
 from pyswarm.deploy.lab.machine import LabHost
 
 HOSTS = ("m1", "w1")
-REQUESTS = {"keep": 20_000, "new": 3_000}
-"""In a round: on one connection, and with a connection each."""
+REQUESTS = {"keep": 4_000, "new": 600}
+"""In a turn: on one connection, and with a connection each."""
+PAIRS_A_ROUND = 5
+"""Many short turns: the speed of a shared machine drifts within seconds."""
 
 DAEMONS = " -m pyswarm[.]|spawner/main.py"
 
@@ -92,20 +94,20 @@ class Bench:
         for side in (ours, peer):
             side.create("client", 0)
             side.create("near", 0)
-        ours.create("far", 1, 1, "--publish", f"{PORT}:80")
-        peer.create("far", 1)
+            side.create("far", 1)
 
     def _tell(self, key: str, value: float, aim: str, detail: str = "") -> None:
         self.figures[key] = round(value, 3)
         print(f"{key:32} {value:9.3f}  {aim:10} {detail}", flush=True)
 
     def _ratio(self, key: str, one: Sequence[str], other: Sequence[str], aim: str) -> float:
-        """Run two clients in turn, and tell how the best figure of the first compares with that of the second."""
-        rounds = [[talker.said(command) for command in (one, other)] for _ in range(self._rounds)]
-        unit, best = next((u, b) for u, b in (("cpu_us", min), ("p50_us", min), ("gbit_s", max)) if u in rounds[0][0])
-        first, second = (best(said[unit] for said in side) for side in zip(*rounds, strict=True))
-        self._tell(key, first / second, aim, f"{first:.1f} and {second:.1f} {unit}")
-        return float(first / second)
+        """Run two clients in turn, and tell how the figure of the first compares with that of the second."""
+        pairs = [(talker.said(one), talker.said(other)) for _ in range(PAIRS_A_ROUND * self._rounds)]
+        unit = next(each for each in ("cpu_us", "p50_us", "gbit_s") if each in pairs[0][0])
+        low, ratio, high = statistics.quantiles(first[unit] / second[unit] for first, second in pairs)
+        first, second = (statistics.median(said[unit] for said in side) for side in zip(*pairs, strict=True))
+        self._tell(key, ratio, aim, f"{first:.1f} and {second:.1f} {unit}; half of the pairs {low:.2f} to {high:.2f}")
+        return float(ratio)
 
     def packets(self) -> None:
         sides, cpu, throughput = (self.ours, self.peer), [], []
@@ -114,17 +116,22 @@ class Bench:
             for how, count in REQUESTS.items():
                 asking = (side.inside("client", 0, "ask", addresses[side], "80", str(count), how) for side in sides)
                 cpu.append(self._ratio(f"n1_cpu_{server}_{how}", *asking, "<= 1.05"))
-            pouring = (side.inside("client", 0, "pour", addresses[side], "1") for side in sides)
+            pouring = (side.inside("client", 0, "pour", addresses[side], "0.25") for side in sides)
             throughput.append(self._ratio(f"n1_throughput_{server}", *pouring, ">= 0.9"))
         self._tell("n1_cpu_vs_docker", max(cpu), "<= 1.05", "the worst of these")
         self._tell("n1_throughput_vs_docker", min(throughput), ">= 0.9", "the worst of these")
 
     def balancing(self) -> None:
         ours, lab = self.ours, self.ours.lab
+        ours.create("published", 1, 1, "--publish", f"{PORT}:80")
+        # A node with a published port has more rules. Without IPVS Docker can publish none, so this has no aim.
+        ends = ((ours, ours.address("published", 1)), (self.peer, self.peer.address("far", 1)))
+        asking = (side.inside("client", 0, "ask", to, "80", str(REQUESTS["keep"]), "keep") for side, to in ends)
+        self._ratio("n1_cpu_far_keep_published", *asking, "")
         mesh = []
         for how, key, aim in (("keep", "n2_vip_vs_direct", "<= 1.05"), ("new", "n2_vip_vs_direct_new", "<= 1.15")):
             words = (str(REQUESTS[how]), how)
-            addresses = (ours.virtual_address("far"), ours.address("far", 1))
+            addresses = (ours.virtual_address("published"), ours.address("published", 1))
             self._ratio(key, *(ours.inside("client", 0, "ask", to, "80", *words) for to in addresses), aim)
             asking = (talker.outside(lab, "ask", lab.host(name).address, str(PORT), *words) for name in HOSTS)
             mesh.append(self._ratio(f"n3_mesh_{how}", *asking, "<= 2"))
@@ -139,7 +146,7 @@ class Bench:
 
     def names(self) -> None:
         sides = (self.ours, self.peer)
-        self._ratio("n7_lookup_vs_docker", *(s.inside("client", 0, "lookup", "far", "5000") for s in sides), "<= 1.5")
+        self._ratio("n7_lookup_vs_docker", *(s.inside("client", 0, "lookup", "far", "1000") for s in sides), "<= 1.5")
         came, went = [], []
         # One task stays: Docker passes questions for a name that it lacks on to servers that never answer here.
         self.ours.create("comer", 1)

@@ -1,7 +1,7 @@
 /* A server and its clients in one static program, for tests and benchmarks of networks. Clients print one line of JSON.
  *
  *   talker serve                  HTTP on 80 answers "HOSTNAME CLIENT-ADDRESS", and so does UDP on 53; TCP on 81 swallows
- *   talker ask ADDRESS PORT N keep|new     processor time of a request, the server's included
+ *   talker ask ADDRESS PORT N keep|new     processor time of a request, the server's included; both move to one processor
  *   talker pour ADDRESS SECONDS            throughput of one connection to port 81
  *   talker load ADDRESS PORT RATE          a connection for each request, until standard input ends; what failed
  *   talker lookup NAME N                   questions to 127.0.0.11; with N 0, until standard input ends
@@ -12,6 +12,7 @@
 #include <errno.h>
 #include <netinet/tcp.h>
 #include <poll.h>
+#include <sched.h>
 #include <signal.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -35,6 +36,16 @@ static void fail(const char *what) {
 
 static int has_input_ended(int wait_ms) { return poll(&(struct pollfd){0, POLLIN}, 1, wait_ms) > 0; }
 
+/* To wake another processor costs as much as a request, and whether that happens is the scheduler's whim. */
+static double spent_on_first_processor(void) {
+  cpu_set_t allowed, first = {0};
+  if (sched_getaffinity(0, sizeof allowed, &allowed)) fail("processors");
+  for (int each = 0; !CPU_COUNT(&first); each++)
+    if (CPU_ISSET(each, &allowed)) CPU_SET(each, &first);
+  if (sched_setaffinity(0, sizeof first, &first)) fail("processors");
+  return seconds(CLOCK_PROCESS_CPUTIME_ID);
+}
+
 /* --- the server */
 
 static int listener(int type, int port) {
@@ -57,7 +68,7 @@ static void answer(int line) {
   struct sockaddr_in6 client;
   getpeername(line, (void *)&client, &(socklen_t){sizeof client});
   int is_cpu = !strncmp(buffer, "GET /cpu", 8);
-  int size = is_cpu ? sprintf(body, "%f\n", seconds(CLOCK_PROCESS_CPUTIME_ID)) : describe(&client, body);
+  int size = is_cpu ? sprintf(body, "%f\n", spent_on_first_processor()) : describe(&client, body);
   send(line, page, sprintf(page, "HTTP/1.1 200 OK\r\nContent-Length: %d\r\n\r\n%s", size, body), MSG_NOSIGNAL);
 }
 
@@ -114,7 +125,7 @@ static char *get(int line, const char *path) {
 static double spent_by_both(int line) {
   char *told = get(line, "/cpu");
   if (!told) fail("ask");
-  return atof(told) + seconds(CLOCK_PROCESS_CPUTIME_ID);
+  return atof(told) + spent_on_first_processor();
 }
 
 static void ask(const char *address, int port, int count, int is_kept) {
