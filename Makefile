@@ -49,9 +49,15 @@ $(VENV)/.ready-for-clouds: requirements.lock | $(VENV)/.ready-for-tests
 # A wheel, an sdist, and for each of PYTHONS a tarball and a .deb, in dist/: docs/guides/installing.md.
 PYTHONS ?= $(abspath $(PY))
 .PHONY: package
-package: build
+package: build $(VENV)/.ready-for-packages
 	@deploy/install-prerequisites.sh binutils
 	@$(PY) -m pyswarm.deploy.package $(PYTHONS)
+
+# This pip is run by each of PYTHONS, and Debian 12's fails under 3.12 and later.
+$(VENV)/.ready-for-packages: requirements.lock | $(VENV)/.ready
+	@$(PY) deploy/package/locked.py pip > $(VENV)/package.lock
+	@$(PY) -m pip install --quiet --disable-pip-version-check -r $(VENV)/package.lock
+	@touch $@
 
 # --- a lab cluster on this machine: three managers, two workers, a registry, the example stack
 
