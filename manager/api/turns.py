@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import AsyncIterator, Iterable
 from itertools import islice
+from time import thread_time
 from typing import TypeVar
 
 from google.protobuf.message import Message
@@ -11,6 +12,10 @@ T = TypeVar("T")
 
 OBJECTS_IN_A_TURN = 100
 """To put so many into messages takes some milliseconds."""
+
+TURN_SECONDS = 0.01
+"""Of processor time, for a long answer. On a busy leader the others take 40 ms between two turns, so in turns of a
+hundred objects a list of 5,000 nodes would wait for two seconds."""
 
 
 async def in_turns(objects: Iterable[T], *, at_once: int = OBJECTS_IN_A_TURN) -> AsyncIterator[T]:
@@ -28,9 +33,12 @@ async def encode_in_turns(rest: Message, **members: Iterable[Message]) -> bytes:
     150,000 tasks in one go: half a second.
     """
     parts = [rest.SerializeToString()]
+    began = thread_time()
     for name, messages in members.items():
         left = iter(messages)
         while some := list(islice(left, OBJECTS_IN_A_TURN)):
             parts.append(type(rest)(**{name: some}).SerializeToString())
-            await asyncio.sleep(0)
+            if thread_time() - began >= TURN_SECONDS:
+                await asyncio.sleep(0)
+                began = thread_time()
     return b"".join(parts)
