@@ -1,6 +1,6 @@
 """The names of the links in the overlay namespace, and the addresses and sizes that follow from a network (pure)."""
 
-import socket
+from ipaddress import IPv4Address
 from typing import Final
 
 from pyswarm.proto.codec.network_address import twin_of
@@ -24,7 +24,7 @@ IPV6_MTU_MIN: Final = 1280
 
 def plug_name(address: str) -> str:
     """Return the name of the link to the container that has `address`: there cannot be two."""
-    return PLUG_PREFIX + socket.inet_aton(address).hex()
+    return PLUG_PREFIX + IPv4Address(address).packed.hex()
 
 
 def with_twin(address: str, network: NetworkSettings) -> tuple[str, ...]:
