@@ -38,6 +38,9 @@ _ANSWER_BYTES_MAX: Final = 1 << 20
 _LITTLE_AHEAD = (("grpc.http2.bdp_probe", 0), ("grpc.http2.lookahead_bytes", 256 * 1024))
 """By itself gRPC reads megabytes of each stream ahead of a slow client."""
 
+_OWN_ATTEMPTS = ("grpc.use_local_subchannel_pool", 1)
+"""Else a new channel shares the attempts to connect of one that was just closed, and fails as that one did."""
+
 
 class Node:
     def __init__(self, paths: NodePaths, *, newest_version: tuple[int, int] = (1, 44)) -> None:
@@ -51,7 +54,7 @@ class Node:
     def channel(self, socket: Path) -> grpc.aio.Channel:
         """For stubs that are not named here: `LogsStub(node.channel(node.paths.manager_socket))`."""
         if socket not in self._channels:
-            self._channels[socket] = open_unix_channel(socket, *_LITTLE_AHEAD)
+            self._channels[socket] = open_unix_channel(socket, *_LITTLE_AHEAD, _OWN_ATTEMPTS)
         return self._channels[socket]
 
     @cached_property
