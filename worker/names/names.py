@@ -7,7 +7,6 @@ has had no network for a while. The way to it, and the namespace that it listens
 import asyncio
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing
 from ipaddress import IPv4Address, ip_address
 from pathlib import Path
 from typing import TypeVar
@@ -21,7 +20,7 @@ from pyswarm.worker.names.names_file import Writer, admitted_in
 from pyswarm.worker.names.records import Admitted, Dismissed, Record
 from pyswarm.worker.network import namespaces
 from pyswarm.worker.network.looking import keep_looking
-from pyswarm.worker.network.nft import PacketFilter
+from pyswarm.worker.network.nft import run_once
 from pyswarm.worker.network.views import Changes, Views
 
 T = TypeVar("T")
@@ -174,11 +173,7 @@ class Names:
 
 
 def _run_in(namespace: Path, script: str) -> None:
-    def run() -> None:
-        with closing(PacketFilter()) as packet_filter:
-            packet_filter.run(script)
-
-    namespaces.within(namespace, run)
+    namespaces.within(namespace, lambda: run_once(script))
 
 
 def _checked(address: str) -> str:

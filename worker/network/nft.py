@@ -2,6 +2,7 @@
 
 import ctypes
 import os
+from contextlib import closing
 
 from pyswarm.proto.errors import FailedPrecondition, Internal
 from pyswarm.worker.network import netfilter, netlink, nftnetlink
@@ -81,6 +82,12 @@ class PacketFilter:
         self._lib.nft_ctx_buffer_error(context)
         self._lib.nft_ctx_buffer_output(context)
         return context
+
+
+def run_once(script: str) -> None:
+    """Run a script in the calling thread's namespace, and keep no context there. Raises as `PacketFilter`."""
+    with closing(PacketFilter()) as packet_filter:
+        packet_filter.run(script)
 
 
 def trim_heap() -> None:

@@ -5,14 +5,13 @@ What comes that way and finds no socket is given the other address, and the answ
 tracked, and packets that find a socket as they are stay as they are.
 """
 
-from contextlib import closing
 from ipaddress import IPv4Address
 from pathlib import Path
 
 from pyswarm.proto.errors import Internal
 from pyswarm.proto.log import get_logger
 from pyswarm.worker.network import namespaces
-from pyswarm.worker.network.nft import PacketFilter
+from pyswarm.worker.network.nft import run_once
 
 log = get_logger(__name__)
 
@@ -21,13 +20,8 @@ _TABLE = "ip pyswarm_own_name"
 
 def lead_ports_to(named: str, *, namespace: Path, link: str, on_link: str) -> None:
     """Have the container's `link`, whose address is `on_link`, serve `named` too. Blocks; may be repeated."""
-
-    def run() -> None:
-        with closing(PacketFilter()) as packet_filter:
-            packet_filter.run(_rules(IPv4Address(named), link, IPv4Address(on_link)))
-
     try:
-        namespaces.visit(namespace, run)
+        namespaces.visit(namespace, lambda: run_once(_rules(IPv4Address(named), link, IPv4Address(on_link))))
     except Internal as error:
         # Few programs need it, and a kernel may lack nft_socket.
         log.warning("published ports do not reach programs that listen on their own name", reason=error.message)

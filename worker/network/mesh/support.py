@@ -1,10 +1,9 @@
 """Whether this machine can take part in the routing mesh. Whether it has VXLAN is not asked here."""
 
-from contextlib import closing
 from functools import cache
 
 from pyswarm.proto.errors import FailedPrecondition, Internal
-from pyswarm.worker.network.nft import PacketFilter
+from pyswarm.worker.network.nft import run_once
 
 _TRIAL = """\
 create table netdev pyswarm_trial
@@ -21,8 +20,7 @@ def lacks() -> str:
     The kernel is asked rather than its version: distributions bring the hook to older ones, or leave it out.
     """
     try:
-        with closing(PacketFilter()) as packet_filter:
-            packet_filter.run(_TRIAL)
+        run_once(_TRIAL)
     except FailedPrecondition as error:
         return error.message
     except (Internal, OSError) as error:

@@ -6,7 +6,6 @@ is missing, or a rule that is too new, shows there and not when the first task s
 
 import socket
 from collections.abc import Callable
-from contextlib import closing
 from functools import cache
 from ipaddress import ip_address
 from pathlib import Path
@@ -19,7 +18,7 @@ from pyswarm.proto.paths import NodePaths
 from pyswarm.worker.network import namespaces, rtnetlink
 from pyswarm.worker.network.data_path import OVERLAY_VNI, tunnel_hardware_address
 from pyswarm.worker.network.mesh import support as mesh_support
-from pyswarm.worker.network.nft import PacketFilter
+from pyswarm.worker.network.nft import run_once
 from pyswarm.worker.network.path import keys
 from pyswarm.worker.network.routes import foreign_networks, routes
 from pyswarm.worker.network.rtnetlink import LOOPBACK_INDEX, Door, Vxlan
@@ -152,5 +151,4 @@ def _make(kind: str) -> None:
 
 
 def _load_rules() -> None:
-    with closing(PacketFilter()) as packet_filter:
-        packet_filter.run(_RULES)
+    run_once(_RULES)
