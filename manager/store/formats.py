@@ -24,7 +24,7 @@ from pyswarm.manager.store.kinds import KIND_NAMED, KINDS
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import FailedPrecondition
 
-FORMAT: Final = 2
+FORMAT: Final = 3
 """What this version reads and writes."""
 
 SINCE: Final[Mapping[str, int]] = {
@@ -65,6 +65,11 @@ SINCE: Final[Mapping[str, int]] = {
     "Task.addresses": 2,
     "TaskSpec.networks": 2,
     "TaskStatus.is_shut": 2,
+    "Mount.exclusive": 3,
+    "NodeDescription.allocatable": 3,
+    "NodeDescription.features": 3,
+    "NodeStatus.conditions": 3,
+    "TaskStatus.node_condition": 3,
 }
 """The format with which a kind of object (kinds.py says it) or change ("Reserve"), a member of one ("TaskSpec.gpus") or
 a value of an enumeration ("Role.WITNESS") came."""
@@ -88,6 +93,11 @@ def check_readable(seen: Snapshot, reads: int | None = None) -> None:
     reads = FORMAT if reads is None else reads
     if seen.cluster is not None and seen.cluster.format > reads:
         raise ManagerTooOld(f"the managers store format {seen.cluster.format}, and this one reads {reads}")
+
+
+def can_store(snapshot: Snapshot, name: str) -> bool:
+    """Return whether all managers can read the field or kind that `SINCE` lists under this name."""
+    return snapshot.cluster is None or snapshot.cluster.format >= SINCE[name]
 
 
 def check_writable(changes: Iterable[Change], seen: Snapshot) -> None:
@@ -128,7 +138,12 @@ def _finder(record: type[Struct], news: frozenset[str]) -> Callable[[Any], str]:
                 return found
         return ""
 
-    return find
+    if len(members) < 2:
+        return find
+    # Most records use nothing new: one comparison settles that, however many fields are new.
+    _, paths, defaults = zip(*_to_look_at(record, news), strict=True)
+    read_all = attrgetter(*paths)
+    return lambda value: "" if read_all(value) == defaults else find(value)
 
 
 @cache

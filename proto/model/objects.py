@@ -6,6 +6,7 @@ is set at apply; `created_at` and `updated_at` (seconds since the epoch) are sta
 
 from collections.abc import Mapping
 
+from pyswarm.proto.model.conditions import NodeCondition
 from pyswarm.proto.model.confinement import Allowance
 from pyswarm.proto.model.networks import DataPath, NetworkSpec, NetworkTrouble, Subnet, VirtualAddress
 from pyswarm.proto.model.resources import GenericResource, Platform, Resources
@@ -147,7 +148,8 @@ class ContainerStatus(Struct, frozen=True, omit_defaults=True, gc=False):
 class TaskStatus(Struct, frozen=True, omit_defaults=True, gc=False):
     """`timestamp` is of the state. `running_at` is when a manager first saw it run, kept after its end; 0 if never.
 
-    `is_shut`: it runs, and gets no connections.
+    `is_shut`: it runs, and gets no connections. `node_condition` is the type of the node condition that made the task
+    fail, or "" if the node was not at fault.
     """
 
     state: TaskState = TaskState.NEW
@@ -157,6 +159,7 @@ class TaskStatus(Struct, frozen=True, omit_defaults=True, gc=False):
     container_status: ContainerStatus | None = None
     running_at: float = 0.0
     is_shut: bool = False
+    node_condition: str = ""
 
 
 class Move(Struct, frozen=True, omit_defaults=True, gc=False):
@@ -228,6 +231,10 @@ class NodeDescription(Struct, frozen=True, omit_defaults=True, gc=False):
     data_path: DataPath | None = None
     allowance: Allowance | None = None
     """None: an agent from before allowances."""
+    allocatable: Resources | None = None
+    """The part of `resources` that tasks may reserve; None if the agent holds nothing back for the system."""
+    features: tuple[str, ...] = ()
+    """What the agent can do that older agents cannot."""
 
 
 class NodeStatus(Struct, frozen=True, omit_defaults=True, gc=False):
@@ -239,6 +246,7 @@ class NodeStatus(Struct, frozen=True, omit_defaults=True, gc=False):
     changed_at: float = 0.0
     has_left: bool = False
     network_troubles: tuple[NetworkTrouble, ...] = ()
+    conditions: tuple[NodeCondition, ...] = ()
 
 
 class ManagerStatus(Struct, frozen=True, omit_defaults=True, gc=False):

@@ -61,6 +61,8 @@ class Mount(Struct, frozen=True, omit_defaults=True, gc=False):
     """The directory in a volume that is mounted in the place of all of it."""
     tmpfs_options: tuple[str, ...] = ()
     """As mount(8) has them: "mode=1777", "exec"."""
+    exclusive: bool = False
+    """At most one task at a time has the source mounted for writing, whatever the update order."""
 
 
 class FileTarget(Struct, frozen=True, omit_defaults=True, gc=False):
