@@ -88,6 +88,10 @@ class Following:
     def troubles(self) -> tuple[NetworkTrouble, ...]:
         return (*self._failed.values(), *self._held_back.troubles().values())
 
+    def failures(self) -> tuple[NetworkTrouble, ...]:
+        """Return the error of each follower that currently cannot apply the views."""
+        return tuple(self._failed.values())
+
     def why_held_back(self, network_id: str) -> NetworkTrouble | None:
         return self._held_back.troubles().get(network_id)
 

@@ -5,12 +5,19 @@ from collections.abc import Awaitable, Callable
 
 from pyswarm.proto.errors import SwarmError
 from pyswarm.proto.log import get_logger
+from pyswarm.worker.network.health import RepairFailures
 
 log = get_logger(__name__)
 
 
-async def keep_looking(look: Callable[[], Awaitable[None]], *, seconds: float, at: str) -> None:
-    """Call `look` with pauses of `seconds` until cancelled. No failure ends it: the worker would end with it."""
+async def keep_looking(
+    look: Callable[[], Awaitable[None]], *, seconds: float, at: str, failures: RepairFailures | None = None
+) -> None:
+    """Call `look` with pauses of `seconds` until cancelled. No failure ends it: the worker would end with it.
+
+    `failures` holds the error for as long as the latest call has failed.
+    """
+    failures = failures or RepairFailures()
     fault = ""
     while True:
         await asyncio.sleep(seconds)
@@ -18,7 +25,11 @@ async def keep_looking(look: Callable[[], Awaitable[None]], *, seconds: float, a
             await look()
         except (SwarmError, OSError) as error:
             log.warning(f"{at} cannot be looked at or restored now", reason=str(error))
+            failures.record(at, error)
         except Exception as error:
             if repr(error) != fault:
                 log.exception(f"the look at {at} is broken: please report this")
             fault = repr(error)
+            failures.record(at, error)
+        else:
+            failures.clear(at)

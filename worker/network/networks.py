@@ -12,6 +12,7 @@ from msgspec import Struct
 
 from pyswarm.proto.codec.node_settings.record import NodeSettings
 from pyswarm.proto.errors import AlreadyExists, FailedPrecondition, Unavailable
+from pyswarm.proto.model.conditions import NodeCondition
 from pyswarm.proto.model.network_views import NetworkSettings
 from pyswarm.proto.model.networks import HOST, DataPath, NetworkTrouble
 from pyswarm.proto.paths import NodePaths
@@ -19,6 +20,7 @@ from pyswarm.worker.names.names import Names
 from pyswarm.worker.network import namespaces
 from pyswarm.worker.network.connected import Connected
 from pyswarm.worker.network.following import Following
+from pyswarm.worker.network.health import network_conditions
 from pyswarm.worker.network.node_network import Joining, NodeNetwork, Ports
 from pyswarm.worker.network.overlay.overlay import Overlay
 from pyswarm.worker.network.own.containers import OwnContainers
@@ -130,6 +132,16 @@ class Networks:
     def troubles(self) -> tuple[NetworkTrouble, ...]:
         shadowed = shadowing(self.own.present.values(), self.views.mesh.shares.values())
         return (*self._following.troubles(), *self._machine.troubles(), *shadowed, *self._lookout.troubles())
+
+    def conditions(self) -> tuple[NodeCondition, ...]:
+        """Return NetworkUnavailable while a part of the network cannot be set up or restored. Does no I/O.
+
+        A single failed attempt is enough, so the caller debounces the result.
+        """
+        repairs = (
+            failure for part in (self._guard, self._overlay, self._machine) for failure in part.failures.current()
+        )
+        return network_conditions([*self._following.failures(), *repairs])
 
     # -- containers
 

@@ -20,6 +20,7 @@ from pyswarm.proto.errors import InvalidArgument, SwarmError
 from pyswarm.proto.log import get_logger
 from pyswarm.proto.model.networks import DataPath, NetworkTrouble
 from pyswarm.proto.paths import NodePaths
+from pyswarm.worker.network.health import RepairFailures
 from pyswarm.worker.network.looking import keep_looking
 from pyswarm.worker.network.machine.addresses import Addresses
 from pyswarm.worker.network.machine.ipam import claim, gateway_of
@@ -64,6 +65,7 @@ class NodeNetwork:
         data_path: DataPath | None = None,
         mark_bit: int = USUAL.mesh_mark_bit,
     ) -> None:
+        self.failures = RepairFailures()
         named = _parsed(subnet) if subnet is not None else None
         self._settings = Settings(namespaces_directory, named, resolver_file, data_path or DataPath(), 1 << mark_bit)
         self._addresses = Addresses(state_file)
@@ -105,12 +107,12 @@ class NodeNetwork:
 
     async def keep(self) -> None:
         """Have the rules and the mesh be there until cancelled, whoever removes them."""
-        await keep_looking(self.look, seconds=LOOK_SECONDS, at="the node's rules")
+        await keep_looking(self.look, seconds=LOOK_SECONDS, at="the host's network", failures=self.failures)
 
     async def look(self) -> None:
-        """Restore now what others have removed."""
+        """Restore now what others have removed. Raises SwarmError or OSError if that fails."""
         if self._is_started:
-            await self._unless_it_fails(self._side.look)
+            await self._run(self._side.look)
 
     async def attach(self, task_id: str, joining: Joining = PLAIN) -> Attachment:
         """Give a task its namespace and address; the same ones when asked again, also with another `joining`."""

@@ -5,6 +5,8 @@ import asyncio
 import pytest
 
 from pyswarm.proto.errors import Internal
+from pyswarm.proto.model.conditions import NETWORK_UNAVAILABLE, NodeCondition
+from pyswarm.worker.network.health import RepairFailures, network_conditions
 from pyswarm.worker.network.looking import keep_looking
 
 
@@ -17,3 +19,19 @@ async def test_no_failure_of_a_look_ends_the_looking_and_only_cancelling_does() 
     with pytest.raises(asyncio.CancelledError):
         await keep_looking(look, seconds=0, at="the rules")
     assert not ends
+
+
+async def test_a_failing_repair_is_a_node_condition_until_it_succeeds() -> None:
+    outcomes = [Internal("nft failed", remedy="Install nftables."), None, asyncio.CancelledError()]
+    failures = RepairFailures()
+    reported = []
+
+    async def repair() -> None:
+        reported.append(network_conditions(failures.current()))
+        if (error := outcomes.pop(0)) is not None:
+            raise error
+
+    with pytest.raises(asyncio.CancelledError):
+        await keep_looking(repair, seconds=0, at="the rules", failures=failures)
+    condition = NodeCondition(NETWORK_UNAVAILABLE, "cannot restore the rules: nft failed", "Install nftables.")
+    assert reported == [(), (condition,), ()]

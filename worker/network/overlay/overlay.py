@@ -17,6 +17,7 @@ from pyswarm.proto.model.networks import DataPath
 from pyswarm.proto.paths import NodePaths
 from pyswarm.worker.network import namespaces
 from pyswarm.worker.network.conntrack import Conntrack
+from pyswarm.worker.network.health import RepairFailures
 from pyswarm.worker.network.looking import keep_looking
 from pyswarm.worker.network.overlay.forgetting import forget, gone_backends
 from pyswarm.worker.network.overlay.layout import with_twin
@@ -39,6 +40,7 @@ class Overlay:
     """Made by a thread in the machine's network namespace. `encrypting` is WireGuard unless another is given."""
 
     def __init__(self, paths: NodePaths, data_path: DataPath, encrypting: Encrypting | None = None) -> None:
+        self.failures = RepairFailures()
         self._path = paths.overlay_namespace
         self._data_path = data_path
         self._encrypting = encrypting or WireGuard(paths)
@@ -97,7 +99,8 @@ class Overlay:
     async def keep(self) -> None:
         """Repair what others break, and forget conversations with endpoints that are gone, until cancelled."""
         async with asyncio.TaskGroup() as group:
-            group.create_task(keep_looking(self.repair, seconds=LOOK_SECONDS, at="the overlay"), name="repair-overlay")
+            repairing = keep_looking(self.repair, seconds=LOOK_SECONDS, at="the overlay", failures=self.failures)
+            group.create_task(repairing, name="repair-overlay")
             forgetting = keep_looking(self._forget_next, seconds=FORGET_APART_SECONDS, at="the overlay's conversations")
             group.create_task(forgetting, name="forget-conversations")
 

@@ -15,6 +15,7 @@ from pyswarm.proto.log import get_logger
 from pyswarm.proto.model.network_views import Peer
 from pyswarm.proto.model.networks import DataPath
 from pyswarm.worker.network import dumps
+from pyswarm.worker.network.health import RepairFailures
 from pyswarm.worker.network.looking import keep_looking
 from pyswarm.worker.network.nft import PacketFilter
 from pyswarm.worker.network.path import guard_rules
@@ -32,6 +33,7 @@ class Guard:
     """Made in the machine's network namespace."""
 
     def __init__(self, data_path: DataPath) -> None:
+        self.failures = RepairFailures()
         self._data_path = data_path
         self._thread = ThreadPoolExecutor(max_workers=1, thread_name_prefix="guard")
         self._ports: Ports | None = None
@@ -50,7 +52,9 @@ class Guard:
 
     async def keep(self) -> None:
         """Have the rules be there until cancelled: who loads a firewall's own ones anew may remove all others."""
-        await keep_looking(self.look, seconds=LOOK_SECONDS, at="the rules for the data path port")
+        await keep_looking(
+            self.look, seconds=LOOK_SECONDS, at="the rules for the data path port", failures=self.failures
+        )
 
     async def look(self) -> None:
         """Restore what others have changed, and remove a table that has no peers any more."""
