@@ -40,7 +40,7 @@ def knows_networks(seen: Snapshot) -> bool:
 def checked_path(said: DataPath) -> DataPath:
     """Return what is kept of a node's data path."""
     routed = tuple(dict.fromkeys(filter(None, map(_routed, said.routed[:ROUTED_MAX]))))
-    address, lacks = _address(said.address), _line(said.lacks)
+    address, lacks = _address(said.address), printable_line(said.lacks)
     if not address:
         unusable = f"its data path address {said.address[:_SHOWN_MAX]!r} is no address of one machine"
         return DataPath(routed=routed, lacks=lacks or unusable)
@@ -53,7 +53,9 @@ def checked_path(said: DataPath) -> DataPath:
 
 def checked_troubles(said: Iterable[NetworkTrouble]) -> tuple[NetworkTrouble, ...]:
     """Return what is kept of a node's troubles."""
-    return tuple(NetworkTrouble(_line(each.what), _line(each.remedy)) for each in islice(said, TROUBLES_MAX))
+    return tuple(
+        NetworkTrouble(printable_line(each.what), printable_line(each.remedy)) for each in islice(said, TROUBLES_MAX)
+    )
 
 
 def _address(text: str) -> str:
@@ -85,6 +87,6 @@ def _key(text: str) -> str:
     return b64encode(key).decode() if len(key) == KEY_BYTES else ""
 
 
-def _line(text: str) -> str:
+def printable_line(text: str) -> str:
     """Return the beginning of a text that ends up on terminals, without what would steer them."""
     return "".join(character if character.isprintable() else " " for character in text[:TEXT_MAX])

@@ -3,6 +3,8 @@
 Within a session: heartbeats at the period the managers name, the assignment stream, and reports, which count as
 heartbeats. Whatever fails ends the session; the next one begins with all statuses and a COMPLETE set, so nothing
 depends on what was lost. How long an answer is waited for is said in `proto/silence.py`.
+
+The node's conditions are sent when a session opens, and after a change with the next report or an early heartbeat.
 """
 
 import asyncio
@@ -15,6 +17,7 @@ from pyswarm.proto.codec.messages import to_message
 from pyswarm.proto.entropy import Entropy
 from pyswarm.proto.errors import NotFound, NotLeader, PermissionDenied, SwarmError, Unavailable, Unreachable
 from pyswarm.proto.log import get_logger
+from pyswarm.proto.model.conditions import NodeCondition
 from pyswarm.proto.model.objects import NodeDescription, TaskStatus
 from pyswarm.proto.own_task import in_own_task
 from pyswarm.proto.rpc.client import ManagerPool
@@ -51,7 +54,8 @@ REPORT_SECONDS = 60.0
 """How long reports may take to be written: what is slow may be the disk, and whether the line is is for heartbeats to
 find out. To open another session would only have everything reported again."""
 
-HEARTBEAT = pb.SessionRequest(heartbeat=pb.HeartbeatRequest())
+CONDITIONS_POLL_SECONDS = 0.5
+"""How soon a change of the node's conditions is noticed."""
 
 T = TypeVar("T")
 
@@ -79,8 +83,11 @@ class Sessions:
         may_try: Callable[[], Awaitable[None]] = _at_once,
         troubles: Troubles | None = None,
         layers_port: int = 0,
+        conditions: Callable[[], tuple[NodeCondition, ...]] | None = None,
     ) -> None:
-        """`may_try` returns when it makes sense to open a session."""
+        """`may_try` returns when it makes sense to open a session. `conditions` is called often and must not block."""
+        self._conditions = conditions
+        self._sent_conditions: tuple[NodeCondition, ...] = ()
         self._troubles = troubles
         self._pool = pool
         self._agent = agent
@@ -166,8 +173,13 @@ class Sessions:
 
     async def _open(self, stream: SessionStream) -> None:
         description = to_message(self._describe(), types_pb2.NodeDescription)
+        self._sent_conditions = ()
         opening = pb.OpenSessionRequest(
-            description=description, addr=self._addr, kinds=KINDS, layers_port=self._layers_port
+            description=description,
+            addr=self._addr,
+            kinds=KINDS,
+            layers_port=self._layers_port,
+            conditions=self._changed_conditions(),
         )
         stream.say(pb.SessionRequest(open=opening))
         try:
@@ -210,15 +222,23 @@ class Sessions:
             await self._on_message(await stream.news.get())
 
     async def _heartbeats(self, stream: SessionStream) -> None:
-        """Send a heartbeat whenever the managers have heard nothing of this node for a period."""
+        """Send a heartbeat when the managers have heard nothing of this node for a period, or its conditions change."""
         now = asyncio.get_running_loop().time
         while True:
             wait = self._heard_at + self._period_seconds - now()
-            if wait > 0:
-                await asyncio.sleep(wait)
+            conditions = self._changed_conditions()
+            if wait > 0 and conditions is None:
+                await asyncio.sleep(wait if self._conditions is None else min(wait, CONDITIONS_POLL_SECONDS))
                 continue  # a report may have been answered meanwhile
-            stream.say(HEARTBEAT)
+            stream.say(pb.SessionRequest(heartbeat=pb.HeartbeatRequest(conditions=conditions)))
             self._is_heard(await self._answer(stream))
+
+    def _changed_conditions(self) -> pb.NodeConditions | None:
+        """Return the node's conditions if they differ from those last sent in this session. The caller sends them."""
+        if self._conditions is None or (conditions := self._conditions()) == self._sent_conditions:
+            return None
+        self._sent_conditions = conditions
+        return pb.NodeConditions(conditions=[to_message(each, types_pb2.NodeCondition) for each in conditions])
 
     def _is_heard(self, period_seconds: float) -> None:
         self._heard_at = asyncio.get_running_loop().time()
@@ -261,7 +281,7 @@ class Sessions:
         while True:
             taken = await self._reporter.take()
             try:
-                message = _reports_message(taken)
+                message = _reports_message(taken, self._changed_conditions())
                 began = asyncio.get_running_loop().time()
                 stream.say(message)
                 answer = await self._written(stream)
@@ -313,12 +333,12 @@ async def _within(seconds: float, answer: Awaitable[T], told_at: Callable[[], fl
             timer.cancel()
 
 
-def _reports_message(taken: dict[str, TaskStatus]) -> pb.SessionRequest:
+def _reports_message(taken: dict[str, TaskStatus], conditions: pb.NodeConditions | None) -> pb.SessionRequest:
     reports = [
         pb.TaskStatusReport(task_id=task_id, status=to_message(status, types_pb2.TaskStatus))
         for task_id, status in sorted(taken.items())
     ]
-    return pb.SessionRequest(reports=pb.UpdateTaskStatusRequest(reports=reports))
+    return pb.SessionRequest(reports=pb.UpdateTaskStatusRequest(reports=reports, conditions=conditions))
 
 
 def _first(group: BaseExceptionGroup[SwarmError]) -> SwarmError:

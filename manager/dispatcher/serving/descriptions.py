@@ -2,25 +2,37 @@
 
 from typing import Final
 
-from msgspec.structs import replace
+from msgspec.structs import fields, replace
 
+from pyswarm.manager.dispatcher.conditions import Conditions, sanitize_conditions
 from pyswarm.manager.dispatcher.data_paths import checked_path
+from pyswarm.manager.store.formats import SINCE
 from pyswarm.proto.codec.messages import from_message
 from pyswarm.proto.errors import InvalidArgument
+from pyswarm.proto.model.conditions import NodeCondition
 from pyswarm.proto.model.objects import NodeDescription
 from pyswarm.proto.v1 import ca_pb2, dispatcher_pb2
 
 SAID_BYTES_MAX: Final = 64 * 1024
 """Managers write it again with each change of the node: one that did not fit an entry would end every leader."""
 
+_NEWER_FIELDS: Final = tuple(
+    (field.name, since, getattr(NodeDescription(), field.name))
+    for field in fields(NodeDescription)
+    if (since := SINCE.get(f"NodeDescription.{field.name}"))
+)
+"""Name, format and default of each field that the first stored format did not have."""
+
 
 def description_in(said: ca_pb2.IssueNodeCertificateRequest | dispatcher_pb2.OpenSessionRequest) -> NodeDescription:
     """Return the description in a request. Raises InvalidArgument when the request is too large.
 
-    A data path and an allowance count only in a session: the node gets its number then, and what older managers could
-    not read is kept for later.
+    Fields that the first stored format did not have count only in a session: the node gets its number then, and what
+    older managers could not read is kept for later.
     """
     size = said.ByteSize()
+    if isinstance(said, dispatcher_pb2.OpenSessionRequest):
+        size -= said.conditions.ByteSize()  # they are truncated instead: a broken node must be able to report
     if size > SAID_BYTES_MAX:
         raise InvalidArgument(
             f"the node describes itself in {size:,} bytes, and managers keep {SAID_BYTES_MAX:,} at most",
@@ -28,6 +40,17 @@ def description_in(said: ca_pb2.IssueNodeCertificateRequest | dispatcher_pb2.Ope
         )
     description = from_message(said.description, NodeDescription)
     if not isinstance(said, dispatcher_pb2.OpenSessionRequest):
-        return replace(description, data_path=None, allowance=None)
+        return description_for_format(description, 1)
     path = description.data_path
     return description if path is None else replace(description, data_path=checked_path(path))
+
+
+def description_for_format(description: NodeDescription, stored_format: int) -> NodeDescription:
+    """Return a description without the fields that managers of this stored format cannot read."""
+    defaults = {name: default for name, since, default in _NEWER_FIELDS if since > max(stored_format, 1)}
+    return replace(description, **defaults) if defaults else description
+
+
+def conditions_in(message: dispatcher_pb2.NodeConditions) -> Conditions:
+    """Return what is kept of the conditions that an agent reports."""
+    return sanitize_conditions(from_message(condition, NodeCondition) for condition in message.conditions)

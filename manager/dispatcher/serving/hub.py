@@ -159,6 +159,7 @@ class DispatcherEdge:
                 self.nodes.admitted(event.object)
             elif event.action == "delete":
                 self.networks.release(self.networks.releases.forget(event.object.id))
+                self.nodes.node_writer.removed(event.object.id)
             self._wake(event.object.id, Cause.NETWORKS)
             if _as_its_sessions_say(event.old) != _as_its_sessions_say(event.object):
                 self._tell_news(event.object.id)
@@ -172,7 +173,7 @@ class DispatcherEdge:
 
     def _look_at_format(self) -> None:
         """Have written what had to wait for the last manager's upgrade, if that has come."""
-        self.nodes.data_paths.look_again()
+        self.nodes.node_writer.look_again()
         self.reports.look_again()
 
     def _wake(self, node_id: str, cause: Cause = Cause.TASKS) -> None:

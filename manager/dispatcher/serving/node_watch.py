@@ -11,8 +11,9 @@ from itertools import islice
 
 from msgspec.structs import replace
 
+from pyswarm.manager.dispatcher.conditions import Conditions
 from pyswarm.manager.dispatcher.liveness import Liveness
-from pyswarm.manager.dispatcher.serving.data_path_writer import DataPathWriter
+from pyswarm.manager.dispatcher.serving.node_writer import NodeWriter
 from pyswarm.manager.dispatcher.serving.outage import knock_until_heard, mark_unheard
 from pyswarm.manager.store.changes import Change, Plan, Update
 from pyswarm.manager.store.formats import SINCE
@@ -81,7 +82,7 @@ class NodeWatch:
         self._clock = clock
         self._entropy = entropy
         self._liveness = Liveness(self._wanted_period())
-        self.data_paths = DataPathWriter(store=store, writer=writer)
+        self.node_writer = NodeWriter(store=store, writer=writer, clock=clock)
         self._changed = asyncio.Event()
         self._writes: set[asyncio.Timeout] = set()
         """Of openings that are being written down."""
@@ -114,7 +115,7 @@ class NodeWatch:
                 group.create_task(self._call_back(unheard), name="call-nodes-back")
             # Beside each other: the event loop may also be held while that is being written.
             group.create_task(self._declare_down(), name="declare-nodes-down")
-            group.create_task(self.data_paths.run(), name="data-path-writer")
+            group.create_task(self.node_writer.run(), name="node-writer")
             await self._find_silent()
 
     async def until_states_hold(self) -> None:
@@ -189,10 +190,12 @@ class NodeWatch:
                 changes.append(Update(self._in_state(node, NodeState.DOWN, "heartbeat failure")))
         return changes
 
-    async def register(self, node_id: str, description: NodeDescription, addr: str) -> tuple[str, SessionEnd]:
-        """Open a session: the node is READY. Return its id and what says when it is over.
+    async def register(
+        self, node_id: str, description: NodeDescription, addr: str, *, conditions: Conditions = ()
+    ) -> tuple[str, SessionEnd]:
+        """Open a session: the node is READY and has its conditions, in one write.
 
-        Raises NotFound for a node that is not part of the cluster.
+        Returns the session's id and what says when it is over. Raises NotFound for a node outside the cluster.
         """
         if self._store.view.node(node_id) is None:
             raise NotFound(f"node {node_id} is not part of this cluster", remedy=NodeRemoved.remedy)
@@ -202,10 +205,11 @@ class NodeWatch:
         end = self._ends[node_id] = SessionEnd()
         self._liveness.register(node_id, session_id, now=self._now())
         self._changed.set()
-        self.data_paths.opened(node_id, description.data_path, description.allowance)
+        self.node_writer.opened(node_id, description, conditions)
         await self._may_open.wait()
         async with self._openings, self._while_leading():
             await self._set_state(node_id, NodeState.READY, "", description=description, addr=addr)
+        self.node_writer.mark_dirty(node_id)  # the format or a condition may have changed during the write
         log.info("session opened", node=node_id, session=session_id, addr=addr)
         return session_id, end
 
@@ -269,7 +273,7 @@ class NodeWatch:
             return Plan()
         left = self._in_state(node, NodeState.DOWN, "the node has left the cluster")
         if seen.cluster is not None and seen.cluster.format >= SINCE["NodeStatus.has_left"]:
-            left = replace(left, status=replace(left.status, has_left=True))
+            left = replace(left, status=replace(left.status, has_left=True, conditions=()))
         return Plan((Update(left),), why="it said so")
 
     def pause(self, node_id: str, session_id: str) -> None:
@@ -287,7 +291,7 @@ class NodeWatch:
 
     def end(self, node_id: str) -> None:
         """End the node's session, if it has one."""
-        self.data_paths.ended(node_id)
+        self.node_writer.ended(node_id)
         end = self._ends.pop(node_id, None)
         if end is not None:
             end.come()
@@ -307,9 +311,9 @@ class NodeWatch:
                 return Plan()
             changed = self._in_state(node, state, message)
             status = replace(changed.status, addr=addr or node.status.addr)
-            changed = replace(changed, status=status, description=description or node.description)
+            changed = replace(changed, status=status)
             if description is not None:
-                changed = self.data_paths.with_path(seen, changed, description.data_path)
+                changed = self.node_writer.with_description(seen, changed, description)
             return Plan(() if changed == node else (Update(changed),), why=message or "the node opened a session")
 
         await self._writer.update(change, attempts=20)

@@ -10,7 +10,7 @@ from collections.abc import AsyncIterator, Callable
 from contextlib import aclosing
 from typing import Any
 
-from pyswarm.manager.dispatcher.serving.descriptions import description_in
+from pyswarm.manager.dispatcher.serving.descriptions import conditions_in, description_in
 from pyswarm.manager.dispatcher.serving.hub import DispatcherEdge
 from pyswarm.manager.dispatcher.serving.session import Session
 from pyswarm.proto.codec.messages import to_message
@@ -41,8 +41,10 @@ class DispatcherServicer(dispatcher_pb2_grpc.DispatcherServicer):
         first = await anext(requests, None)
         if first is None or not first.HasField("open"):
             raise InvalidArgument("the first message on the stream opens the session")
-        description = description_in(first.open)
-        opening = asyncio.create_task(edge.nodes.register(caller.node_id, description, first.open.addr))
+        description, conditions = description_in(first.open), conditions_in(first.open.conditions)
+        opening = asyncio.create_task(
+            edge.nodes.register(caller.node_id, description, first.open.addr, conditions=conditions)
+        )
         try:
             while not (await asyncio.wait([opening], timeout=IN_LINE_SECONDS))[0]:
                 edge.nodes.stands_in_line(caller.node_id)

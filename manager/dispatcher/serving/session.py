@@ -12,6 +12,7 @@ from typing import Any
 from pyswarm.manager.dispatcher.data_paths import checked_troubles
 from pyswarm.manager.dispatcher.reports import Report
 from pyswarm.manager.dispatcher.serving.assigner import Assigner
+from pyswarm.manager.dispatcher.serving.descriptions import conditions_in
 from pyswarm.manager.dispatcher.serving.hub import DispatcherEdge
 from pyswarm.manager.dispatcher.serving.node_watch import SessionEnd
 from pyswarm.proto.codec.messages import from_message
@@ -126,9 +127,11 @@ class Session:
             self._edge.heard(self._caller, self._id)
             kind = request.WhichOneof("what")
             if kind == "heartbeat":
+                self._take_conditions(request.heartbeat)
                 answer = pb.HeartbeatResponse(period_seconds=self._edge.nodes.period_seconds)
                 await self._say(kind, pb.SessionResponse(heartbeat=answer))
             elif kind == "reports":
+                self._take_conditions(request.reports)
                 await is_answered.wait()
                 is_answered.clear()
                 self._begin(self._report(request.reports.reports, is_answered))
@@ -136,12 +139,16 @@ class Session:
                 self._assigner.received(request.receipt.sequence)
             elif kind == "troubles":
                 said = (from_message(each, NetworkTrouble) for each in request.troubles.troubles)
-                self._edge.nodes.data_paths.note_troubles(self._caller.node_id, checked_troubles(said))
+                self._edge.nodes.node_writer.note_troubles(self._caller.node_id, checked_troubles(said))
             else:
                 raise InvalidArgument(f"an open session has no use for a message of kind {kind}")
         await is_answered.wait()
         self._is_agent_gone = True
         self._woken.set()
+
+    def _take_conditions(self, request: pb.HeartbeatRequest | pb.UpdateTaskStatusRequest) -> None:
+        if request.HasField("conditions"):
+            self._edge.nodes.node_writer.report_conditions(self._caller.node_id, conditions_in(request.conditions))
 
     async def _report(self, reports: Iterable[pb.TaskStatusReport], is_answered: asyncio.Event) -> None:
         node_id, edge = self._caller.node_id, self._edge

@@ -6,6 +6,7 @@ For tests on a virtual clock, and for measuring what telling costs the leader.
 import asyncio
 from collections.abc import AsyncIterator, Callable, Collection, Iterable
 from contextlib import asynccontextmanager
+from typing import Any
 
 from lib.network_news import ALL_KINDS
 from msgspec.structs import replace
@@ -74,13 +75,17 @@ class Leader:
         *,
         description: NodeDescription | None = None,
         kinds: Collection[str] = ALL_KINDS,
+        **opening: Any,
     ) -> "Line":
-        """Open a session of a node, which describes itself as it is stored unless told otherwise."""
+        """Open a session of a node, which describes itself as it is stored unless told otherwise.
+
+        `opening`: further fields of the OpenSessionRequest.
+        """
         node = self.store.view.node(node_id)
         assert node is not None
         said = to_message(description or node.description, types_pb2.NodeDescription)
         line = Line(node_id)
-        line.say(pb.SessionRequest(open=pb.OpenSessionRequest(description=said, kinds=kinds)))
+        line.say(pb.SessionRequest(open=pb.OpenSessionRequest(description=said, kinds=kinds, **opening)))
         line.life = self._group.create_task(line.live(self.servicer, hear))
         self._running.append(line.life)
         await line.is_open.wait()

@@ -9,9 +9,10 @@ executor runs at one moment, in the order of its executor, and its result is kno
 import asyncio
 import heapq
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from concurrent.futures import Executor
 from contextvars import ContextVar
+from functools import wraps
 from typing import Any, Protocol
 
 from pyswarm.manager.raft.disk.thread import CallSoon, DiskThread, Told
@@ -116,6 +117,15 @@ class VirtualLoop(asyncio.BaseEventLoop):
 
     def _write_to_self(self) -> None:
         """Nobody sleeps in a system call."""
+
+
+def on_a_virtual_clock(test: Callable[..., Awaitable[None]]) -> Callable[..., None]:
+    @wraps(test)
+    def run(*given: Any, **named: Any) -> None:
+        with asyncio.Runner(loop_factory=VirtualLoop) as runner:
+            runner.run(test(*given, **named))  # type: ignore[arg-type]
+
+    return run
 
 
 class VirtualDiskThread(DiskThread):

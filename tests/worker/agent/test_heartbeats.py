@@ -12,6 +12,7 @@ from lib.patience import PATIENCE_SECONDS, eventually
 from lib.sim.virtual_time import VirtualLoop
 
 from pyswarm.proto.entropy import SYSTEM_ENTROPY
+from pyswarm.proto.model.conditions import DISK_FULL, NodeCondition
 from pyswarm.proto.model.objects import NodeDescription, TaskStatus
 from pyswarm.proto.model.states import TaskState
 from pyswarm.proto.rpc.client import ManagerPool, open_unix_channel
@@ -36,6 +37,8 @@ class Dispatcher(dispatcher_pb2_grpc.DispatcherServicer):
         self.beats: asyncio.Queue[str] = asyncio.Queue()
         self.reports: asyncio.Queue[tuple[str, pb.UpdateTaskStatusRequest]] = asyncio.Queue()
         """With the id of the session in which they were told."""
+        self.conditions: list[tuple[str, list[str]]] = []
+        """The kind of each message that carried conditions, and their types."""
         self.period = PERIOD
         self.apart = 0.0
         self.is_silent = False
@@ -51,6 +54,9 @@ class Dispatcher(dispatcher_pb2_grpc.DispatcherServicer):
             await context.abort(grpc.StatusCode.PERMISSION_DENIED, "the node was removed")
         session_id = f"session{self.sessions}"
         async for request in request_iterator:
+            kind = request.WhichOneof("what") or ""
+            if (body := getattr(request, kind)).HasField("conditions"):
+                self.conditions.append((kind, [condition.type for condition in body.conditions.conditions]))
             if request.HasField("open"):
                 opened = pb.SessionMessage(session_id=session_id, heartbeat_period_seconds=self.period)
                 yield pb.SessionResponse(session=opened)
@@ -113,6 +119,7 @@ class NoTasks:
 class Node:
     def __init__(self, socket: Path) -> None:
         self.dispatcher, self.pool, self.reporter = Dispatcher(), Pool(socket), Reporter()
+        self.conditions: tuple[NodeCondition, ...] = ()
         self.sessions = Sessions(
             pool=cast(ManagerPool, self.pool),
             agent=cast(Agent, NoTasks()),
@@ -122,6 +129,7 @@ class Node:
             addr="",
             on_message=self._told,
             contact=Contact(),
+            conditions=lambda: self.conditions,
         )
 
     async def _told(self, message: pb.SessionMessage) -> None: ...
@@ -147,6 +155,25 @@ async def test_a_session_beats_for_as_long_as_it_is_answered(node: Node):
         beats = [await node.dispatcher.beats.get() for _ in range(5)]
     assert beats == ["session1"] * 5
     assert node.pool.moves == 0
+
+
+async def test_changed_conditions_are_sent_before_a_heartbeat_is_due_and_again_in_the_next_session(node: Node):
+    node.dispatcher.period = 10 * PATIENCE_SECONDS
+    await eventually(lambda: getattr(node.pool, "period", 0) == node.dispatcher.period)
+    node.conditions = (NodeCondition(DISK_FULL),)
+    await eventually(lambda: bool(node.dispatcher.conditions))
+    node.dispatcher.must_end_on_report = True
+    node.reporter.give_back({"t1": TaskStatus(state=TaskState.RUNNING)})
+    await eventually(lambda: node.dispatcher.reports.qsize() == 2)
+    node.conditions = ()
+    await eventually(lambda: len(node.dispatcher.conditions) == 3)
+    assert node.dispatcher.conditions == [("heartbeat", [DISK_FULL]), ("open", [DISK_FULL]), ("heartbeat", [])]
+
+
+async def test_unchanged_conditions_are_not_sent_again(node: Node):
+    node.conditions = (NodeCondition(DISK_FULL),)
+    await eventually(lambda: node.dispatcher.beats.qsize() >= 5)
+    assert len(node.dispatcher.conditions) == 1
 
 
 async def test_an_unanswered_heartbeat_makes_the_agent_ask_another_manager(node: Node, monkeypatch: pytest.MonkeyPatch):

@@ -4,16 +4,14 @@ On a virtual clock, within the grace of nodes that send no heartbeat.
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable, Collection
+from collections.abc import Collection
 from contextlib import AbstractAsyncContextManager
-from functools import wraps
-from typing import Any
 
 import pytest
 from lib.builders import a_cluster, a_node, a_revision, a_task
 from lib.network_news import ALL_KINDS, a_data_path, a_peer_node, a_service_on, an_overlay, views_due
 from lib.scale.lines import Leader, Line, leader_of, time_passes
-from lib.sim.virtual_time import VirtualLoop
+from lib.sim.virtual_time import on_a_virtual_clock
 from msgspec.structs import replace
 
 from pyswarm.manager.dispatcher import news_line
@@ -46,15 +44,6 @@ def a_leader(*objects: Object) -> AbstractAsyncContextManager[Leader]:
     services = [WEB, PLAIN]
     nodes = [a_peer_node(number) for number in (1, 2, 3)]
     return leader_of([UPGRADED, an_overlay(), KEY, *nodes, *services, *map(a_revision, services), T1, T2, *objects])
-
-
-def on_a_virtual_clock(test: Callable[..., Awaitable[None]]) -> Callable[..., None]:
-    @wraps(test)
-    def run(*given: Any, **named: Any) -> None:
-        with asyncio.Runner(loop_factory=VirtualLoop) as runner:
-            runner.run(test(*given, **named))  # type: ignore[arg-type]
-
-    return run
 
 
 class Agent:

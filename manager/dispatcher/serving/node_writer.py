@@ -1,0 +1,153 @@
+"""Write what the leader learns about nodes during their sessions: descriptions, network problems and conditions.
+
+A node is written only when something has changed, in batches with other nodes. Fields that older managers could not
+read are kept here for as long as the session lasts, and are written when the cluster's format rises.
+"""
+
+import asyncio
+from itertools import islice
+
+from msgspec.structs import replace
+
+from pyswarm.manager.dispatcher.conditions import Conditions, merge_conditions
+from pyswarm.manager.dispatcher.node_numbers import NUMBER_MAX, NodeNumbers
+from pyswarm.manager.dispatcher.serving.descriptions import description_for_format
+from pyswarm.manager.store.changes import Change, Update
+from pyswarm.manager.store.formats import FORMAT, can_store
+from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.manager.store.store import Store
+from pyswarm.manager.store.writer import Writer
+from pyswarm.manager.tasks.placement import is_lost
+from pyswarm.proto.clock import Clock
+from pyswarm.proto.errors import NotLeader, Unavailable
+from pyswarm.proto.log import get_logger
+from pyswarm.proto.model.conditions import NodeCondition
+from pyswarm.proto.model.networks import DataPath, NetworkTrouble
+from pyswarm.proto.model.objects import Node, NodeDescription
+
+log = get_logger(__name__)
+
+NODES_AT_ONCE = 200
+
+APART_SECONDS = 0.1
+"""Between two writes, also after one that failed: a node that keeps changing its mind must not fill the journal."""
+
+
+class NodeWriter:
+    """Works while `run` does."""
+
+    def __init__(self, *, store: Store, writer: Writer, clock: Clock) -> None:
+        self._store = store
+        self._writer = writer
+        self._clock = clock
+        self._numbers: NodeNumbers | None = None
+        self._format = _format_of(store.view)
+        self._descriptions: dict[str, NodeDescription] = {}
+        """By node, for open sessions: descriptions of which the cluster's format could hold only a part."""
+        self._troubles: dict[str, tuple[NetworkTrouble, ...]] = {}
+        self._reported: dict[str, Conditions] = {}
+        """By node, for open sessions: the conditions that its agent reports."""
+        self._observed: dict[str, dict[str, NodeCondition | None]] = {}
+        """By node and type: the conditions that this leader has found, or ruled out (None)."""
+        self._dirty: dict[str, None] = {}
+        """Nodes that may differ from what is stored, in the order in which they changed."""
+        self._is_due = asyncio.Event()
+
+    def opened(self, node_id: str, description: NodeDescription, conditions: Conditions) -> None:
+        """Record what a node reports when it opens a session. The caller writes it, through `with_description`."""
+        self._reported[node_id] = conditions
+        if description_for_format(description, _format_of(self._store.view)) != description:
+            self._descriptions[node_id] = description
+
+    def with_description(self, snapshot: Snapshot, node: Node, description: NodeDescription) -> Node:
+        """Return the node with its conditions, as much of `description` as may be stored, and a number for its path."""
+        description, number = description_for_format(description, _format_of(snapshot)), node.number
+        if (path := description.data_path) is not None and not number:
+            self._numbers = self._numbers or NodeNumbers(snapshot)
+            number = self._numbers.number_for(snapshot, node.id)
+            if not number:
+                path = DataPath(routed=path.routed, lacks=f"other nodes have all {NUMBER_MAX:,} numbers")
+                description = replace(description, data_path=path)
+        return self._with_conditions(snapshot, replace(node, number=number, description=description))
+
+    def note_troubles(self, node_id: str, troubles: tuple[NetworkTrouble, ...]) -> None:
+        self._troubles[node_id] = troubles
+        self.mark_dirty(node_id)
+
+    def report_conditions(self, node_id: str, conditions: Conditions) -> None:
+        """Replace the conditions that a node's agent reports."""
+        self._reported[node_id] = conditions
+        self.mark_dirty(node_id)
+
+    def observe_condition(self, node_id: str, type: str, condition: NodeCondition | None) -> None:
+        """Set or clear a condition that only the leader can observe. Until then, an earlier leader's finding stays."""
+        self._observed.setdefault(node_id, {})[type] = condition
+        self.mark_dirty(node_id)
+
+    def mark_dirty(self, node_id: str) -> None:
+        """Have the stored node compared with what is known here."""
+        self._dirty[node_id] = None
+        self._is_due.set()
+
+    def ended(self, node_id: str) -> None:
+        """A node's session is over: it reports everything again in the next. Its last conditions stay stored."""
+        self._descriptions.pop(node_id, None)
+        self._troubles.pop(node_id, None)
+        self._reported.pop(node_id, None)
+
+    def removed(self, node_id: str) -> None:
+        """The node was removed from the cluster."""
+        self._observed.pop(node_id, None)
+
+    def look_again(self) -> None:
+        """The cluster's format may have been raised."""
+        if (present := _format_of(self._store.view)) != self._format:
+            self._format = present
+            for node_id in (*self._reported, *self._observed):
+                self.mark_dirty(node_id)
+
+    async def run(self) -> None:
+        """Write until cancelled."""
+        while True:
+            await self._is_due.wait()
+            self._is_due.clear()
+            while self._dirty:
+                changes = self._next_changes(self._store.view)
+                try:
+                    await self._writer.write_batch(changes)
+                except (NotLeader, Unavailable) as error:
+                    log.warning("failed to write node status; retrying", nodes=len(changes), reason=error.message)
+                await asyncio.sleep(APART_SECONDS if changes else 0)
+
+    def _next_changes(self, snapshot: Snapshot) -> list[Change]:
+        """Return the updates for one batch. A node stays dirty until the store is seen to agree."""
+        changes: list[Change] = []
+        for node_id in tuple(islice(self._dirty, NODES_AT_ONCE)):
+            del self._dirty[node_id]
+            node = snapshot.node(node_id)
+            if node is not None and (changed := self._up_to_date(snapshot, node)) != node:
+                changes.append(Update(changed))
+                self._dirty[node_id] = None  # at the end, so that nodes that keep changing do not starve the others
+        return changes
+
+    def _up_to_date(self, snapshot: Snapshot, node: Node) -> Node:
+        if node.id in self._troubles and not is_lost(node) and can_store(snapshot, "NodeStatus.network_troubles"):
+            node = replace(node, status=replace(node.status, network_troubles=self._troubles[node.id]))
+        if node.id in self._descriptions:
+            return self.with_description(snapshot, node, self._descriptions[node.id])
+        return self._with_conditions(snapshot, node)
+
+    def _with_conditions(self, snapshot: Snapshot, node: Node) -> Node:
+        if not can_store(snapshot, "NodeStatus.conditions"):
+            return node
+        conditions = merge_conditions(
+            node.status.conditions,
+            reported=self._reported.get(node.id),
+            observed=self._observed.get(node.id, {}),
+            now=self._clock.now(),
+        )
+        return replace(node, status=replace(node.status, conditions=conditions))
+
+
+def _format_of(snapshot: Snapshot) -> int:
+    return FORMAT if snapshot.cluster is None else snapshot.cluster.format
