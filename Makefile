@@ -81,7 +81,7 @@ SIDE_BY_SIDE = -n 2 --dist loadgroup
 
 .PHONY: test-prerequisites
 test-prerequisites: dev
-	@deploy/install-prerequisites.sh --lab --tests
+	@deploy/install-prerequisites.sh --node --lab --tests
 
 .PHONY: test test-long test-quick test-e2e lint
 test: test-prerequisites
@@ -89,7 +89,7 @@ test: test-prerequisites
 
 # Tests that need a lab or a kernel of their own, or wait for real timeouts. CI runs them.
 test-long: test-prerequisites cloud-mocks
-	@$(PYTEST) -q $(SIDE_BY_SIDE) tests -m long
+	@$(PYTEST) -q $(SIDE_BY_SIDE) tests -m "long and not thorough"
 
 test-quick: test-prerequisites
 	@$(PYTEST) -q $(SIDE_BY_SIDE) tests -m "not kernel and not e2e and not long"
@@ -182,7 +182,6 @@ test-images: test-prerequisites
 # Docker's real clients against our engine, compared with dockerd's recorded answers. OPTIONS=--short is CI's part.
 .PHONY: test-clients
 test-clients: test-prerequisites
-	@deploy/install-prerequisites.sh docker.io jq curl
 	@$(PY) tests/peers/docker_api/run.py $(OPTIONS)
 
 lint: dev
@@ -212,7 +211,7 @@ bench-consensus: dev
 bench-failover: test-prerequisites
 	@$(PY) tests/bench/failover.py $(OPTIONS)
 
-# Docker Swarm beside ours: installs Debian's docker.io.
+# Docker Swarm beside ours.
 .PHONY: bench-convergence
 bench-convergence: test-prerequisites
 	@$(PY) tests/bench/convergence.py $(OPTIONS)
@@ -231,23 +230,22 @@ bench-growth: dev
 bench-store: dev
 	@$(PY) tests/bench/store_scale.py $(OPTIONS)
 
-# crun, runc, podman and docker beside ours: installs their Debian packages.
+# crun, runc, podman and docker beside ours.
 .PHONY: bench-runtime
 bench-runtime: test-prerequisites
 	@$(PY) tests/bench/runtime.py $(OPTIONS)
 
-# Docker's overlay beside ours, two nodes of each: installs Debian's docker.io.
+# Docker's overlay beside ours, two nodes of each.
 .PHONY: bench-network
 bench-network: test-prerequisites
 	@$(PY) tests/bench/network.py $(OPTIONS)
 
-# Docker's client against our engine and against dockerd: installs Debian's docker.io.
+# Docker's client against our engine and against dockerd.
 .PHONY: bench-engine
 bench-engine: test-prerequisites
-	@deploy/install-prerequisites.sh docker.io
 	@$(PY) tests/bench/engine.py $(OPTIONS)
 
-# Pull, push, save and build beside Debian's docker.io and podman, which it installs; twenty nodes beside a registry.
+# Pull, push, save and build beside Debian's docker.io and podman; twenty nodes beside a registry.
 .PHONY: bench-images
 bench-images: test-prerequisites
 	@$(PY) tests/bench/images.py $(OPTIONS)

@@ -2,7 +2,8 @@
 # Install the Debian packages that a node needs, and do nothing when all are there.
 #
 #     deploy/install-prerequisites.sh
-#     deploy/install-prerequisites.sh [--lab] [--tests] [PACKAGE...]     instead the lab's, the tests', or those named
+#     deploy/install-prerequisites.sh [--node] [--lab] [--tests] [PACKAGE...]     instead these groups and packages
+#     deploy/install-prerequisites.sh --list ...                                  only print their names
 #
 # No package's own service runs because of this, neither now nor after a boot.
 set -euo pipefail
@@ -24,24 +25,47 @@ lab=(
   iproute2            # network namespaces of the hosts
   util-linux          # nsenter, unshare
 )
+# Every outside program that `make test` and `make test-long` use. Tests see no other: tests/lib/declared_programs.py.
 tests=(
-  e2fsprogs           # the nemesis: disks that run full
-  libfaketime         # the nemesis: wall clocks that jump
-  nftables            # what a node's rules say
+  apt                 # tests of this script and of the Debian package
+  crun                # peers of the runtime
+  curl                # a client of Docker's API
+  docker.io           # Docker's client and daemon as peers
+  e2fsprogs           # disks that run full
+  git                 # builds from repositories; released versions
+  golang-github-containers-common # a distribution's seccomp profile
+  iptables            # other firewalls beside the node's rules
+  jq                  # scenarios for Docker's clients
+  libfaketime         # wall clocks that jump
+  nftables            # to list and break a node's rules
+  openssh-client      # ssh agents for builds
   openssh-server      # machines for `pyswarm deploy up ssh`, in namespaces; git over ssh for builds
-  openssl             # hostile clients
+  openssl             # TLS clients that are not ours
+  podman              # a peer for images and a driver of `pyswarm-oci`
+  runc                # peers of the runtime
+  skopeo              # a peer for images
   strace              # the test that watches a member sync before it answers
   sudo                # the same machines, for a user who is not root
+  systemd             # systemctl, for tests of units
   user-mode-linux     # a kernel with cgroup v2
+  xz-utils            # compressed archives
+  zstd                # labs that releases stored
 )
 if [ $# -eq 0 ]; then packages=("${node[@]}"); else packages=(); fi
+only_list=false
 for word in "$@"; do
   case "$word" in
+    --list) only_list=true ;;
+    --node) packages+=("${node[@]}") ;;
     --lab) packages+=("${lab[@]}") ;;
     --tests) packages+=("${tests[@]}") ;;
     *) packages+=("$word") ;;
   esac
 done
+if $only_list; then
+  printf '%s\n' "${packages[@]}"
+  exit 0
+fi
 
 missing=()
 for package in "${packages[@]}"; do

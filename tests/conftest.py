@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 from hypothesis import HealthCheck, settings
+from lib import prerequisites_plugin
 from lib.leaks import census, leaks
 
 import pyswarm.proto  # noqa: F401 - settles gRPC's settings before any test imports gRPC
@@ -47,14 +48,23 @@ def pytest_configure(config: pytest.Config) -> None:
         config.option.basetemp = None
     # In the order of `_turn`, not by the number of tests.
     config.option.loadscopereorder = False
+    # The suites that run apart install what they need by their own targets.
+    if not any(_is_named(suite, config) for suite in _APART):
+        config.pluginmanager.register(prerequisites_plugin)
+        prerequisites_plugin.restrict_programs(config)
+
+
+_APART = [Path(__file__).with_name(name) for name in ("vm", "package", "cloud")]
+
+
+def _is_named(folder: Path, config: pytest.Config) -> bool:
+    named = [Path(config.invocation_params.dir, word.partition("::")[0]) for word in config.args]
+    return any(path.is_relative_to(folder) for path in named)
 
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
     """Leave out the tests in virtual machines, of packages and of clouds unless they are named: they take minutes."""
-    apart = [Path(__file__).with_name(name) for name in ("vm", "package", "cloud")]
-    named = [Path(config.invocation_params.dir, word.partition("::")[0]) for word in config.args]
-    is_named = any(path.is_relative_to(collection_path) for path in named)
-    return True if collection_path in apart and not is_named else None
+    return True if collection_path in _APART and not _is_named(collection_path, config) else None
 
 
 @pytest.hookimpl(trylast=True)

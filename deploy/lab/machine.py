@@ -15,6 +15,8 @@ from pyswarm.deploy.lab.process import ProcessHandle, ended_on_failure, only_chi
 from pyswarm.deploy.lab.switch import Switch
 from pyswarm.deploy.lab.topology import PREFIX_LENGTH, HostPlan, LabPlan, cgroup_parent, config_toml
 
+SYSTEM_PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
+
 
 @dataclass
 class LabHost:
@@ -101,10 +103,9 @@ class LabHost:
         """Return the environment of a login on the host: `pyswarm` on the path, this host's root."""
         kept = {k: v for k, v in os.environ.items() if k in ("TERM", "LANG", "HOME", "PYTHONDONTWRITEBYTECODE")}
         venv = str(Path(sys.executable).parent)
-        path = f"{venv}:/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
         return {
             **kept,
-            "PATH": path,
+            "PATH": f"{venv}:{SYSTEM_PATH}",
             "PYSWARM_ROOT": str(self.state),
             "PS1": f"root@{self.name}:\\w# ",
             **self.extra_environment,

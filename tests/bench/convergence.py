@@ -22,7 +22,6 @@ from typing import Any
 
 sys.path.insert(0, str(Path(__file__).parents[1]))
 
-from lib import oci_peers
 from lib.docker_swarm import DockerSwarm
 
 from pyswarm.deploy.lab import demo, images
@@ -123,7 +122,6 @@ def main() -> None:
     chosen = options.parse_args()
     if os.geteuid() != 0:
         raise SystemExit("convergence: needs root: the lab makes namespaces, mounts and cgroups")
-    oci_peers.install()
     figures = asyncio.run(run([int(n) for n in chosen.replicas.split(",")], chosen.rounds, chosen.network))
     print(json.dumps(figures))
 

@@ -9,7 +9,7 @@ dockerd takes when all of it is cached, and `cp`, `tar` and `sha256sum` for the 
     python tests/bench/images.py            # at most eight minutes; the table, and one line of JSON at the end
     python tests/bench/images.py --quick    # a minute: one round, a tenth of the image
 
-Needs root; installs the peers' Debian packages if they are missing. Everything made is removed again.
+Needs root, and the packages of `make test-prerequisites`. Everything made is removed again.
 """
 
 import argparse

@@ -26,7 +26,7 @@ sys.path.insert(0, str(Path(__file__).parent))
 
 import network_joining
 import network_rules
-from lib import oci_peers, talker
+from lib import talker
 from lib.cluster import Cluster, daemon_pid
 from lib.talking import PORT, Talking
 from network_peer import Peer
@@ -259,7 +259,6 @@ def main() -> None:
     chosen = options.parse_args()
     if os.geteuid() != 0:
         raise SystemExit("network: needs root: the lab makes namespaces, mounts and cgroups")
-    oci_peers.install()
     with ExitStack() as stack:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="nw-")))
         ours = Ours(stack, folder)

@@ -9,7 +9,7 @@ ratios those of medians of the same rounds.
     python tests/bench/runtime.py --quick    # half a minute: few rounds, no podman and docker
     python tests/bench/runtime.py --only starts crowds    # parts of it
 
-Needs root; installs the peers' Debian packages if they are missing. Everything made is removed again.
+Needs root, and the packages of `make test-prerequisites`. Everything made is removed again.
 """
 
 import argparse
@@ -363,7 +363,6 @@ def main() -> None:
     options.add_argument("--quick", action="store_true", help="few rounds, without podman and docker")
     options.add_argument("--only", nargs="+", choices=PARTS, default=list(PARTS), help="measure these parts alone")
     chosen = options.parse_args()
-    oci_peers.install()
     with tempfile.TemporaryDirectory(prefix="rt-") as folder:
         figures = asyncio.run(measure(QUICK if chosen.quick else FULL, chosen.only, Path(folder)))
     print(json.dumps({key: round(value, 3) for key, value in figures.items()}))

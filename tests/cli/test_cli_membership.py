@@ -271,7 +271,7 @@ def test_a_damaged_record_of_the_node_is_told(pyswarm: Any, stored: str) -> None
     assert f"Error: {pyswarm.paths.node_file} is damaged\n" in pyswarm.fails("node", "ls")
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="only root can be somebody else")
+@pytest.mark.skipif(os.geteuid() != 0, reason="needs root: switches to another user")
 @pytest.mark.parametrize("mode", [0o700, 0o755])
 def test_who_is_not_root_is_told_to_be(pyswarm: Any, mode: int) -> None:
     with TemporaryDirectory() as folder:

@@ -2,7 +2,6 @@
 
 import asyncio
 import os
-import shutil
 import subprocess
 from pathlib import Path
 
@@ -12,8 +11,6 @@ from lib.patience import PATIENCE_SECONDS
 from pyswarm.cli.client.ssh_agent import converse
 from pyswarm.cli.flags.build import agents_of
 from pyswarm.proto.errors import InvalidArgument
-
-pytestmark = pytest.mark.skipif(not shutil.which("ssh-keygen"), reason="openssh-client is not installed")
 
 
 def new_key(path: Path, *options: str) -> Path:

@@ -1,7 +1,6 @@
 """The engine as a real pyswarmd keeps it: over TCP, with the cluster's events, mounted, and in Docker's place."""
 
 import json
-import shutil
 from pathlib import Path
 
 import pytest
@@ -13,7 +12,6 @@ from pyswarm.proto.clock import SYSTEM_CLOCK
 pytestmark = [
     pytest.mark.kernel,
     pytest.mark.long,
-    pytest.mark.skipif(shutil.which("docker") is None, reason="it needs the docker command"),
 ]
 
 

@@ -3,14 +3,12 @@
 import json
 import os
 import re
-import shutil
 import subprocess
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import docker
 import pytest
-from lib import oci_peers
 from lib.building import tar_of, write_files
 from lib.own_node import IMAGE, OwnNode
 from lib.patience import PATIENCE_SECONDS
@@ -29,8 +27,6 @@ FILES = {
 
 @pytest.fixture
 def stock(own_node: OwnNode, tmp_path: Path) -> Iterator[Docker]:
-    if shutil.which("docker") is None:
-        oci_peers.install()
     host = f"unix://{own_node.socket('docker.sock')}"
     env = {"PATH": os.environ["PATH"], "DOCKER_HOST": host, "DOCKER_CONFIG": str(tmp_path), "DOCKER_BUILDKIT": "0"}
 

@@ -18,7 +18,6 @@ from lib.own_node import OwnNode, own_node
 from pyswarm.deploy.lab import topology
 from pyswarm.deploy.lab.process import only_child
 
-PACKAGES = ("docker.io", "podman", "skopeo")
 THEIR_REGISTRY = f"127.0.0.1:{topology.REGISTRY_PORT}"
 _COMMAND_SECONDS = 300.0
 _APART = (
@@ -73,15 +72,9 @@ class Makers:
     storage: Path
 
 
-def install() -> None:
-    script = Path(__file__).parents[2] / "deploy/install-prerequisites.sh"
-    subprocess.run([script, *PACKAGES], check=True)
-
-
 @contextmanager
 def image_makers(folder: Path) -> Iterator[Makers]:
     """`folder` has a short path, as sockets lie below it."""
-    install()
     with own_node(folder, with_registry=True) as node, _dockerd(node, folder / "docker") as docker:
         own = {"HOME": str(folder), "TMPDIR": str(folder)}
         podman = [

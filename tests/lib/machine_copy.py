@@ -11,7 +11,7 @@ mount -t overlay -o lowerdir=/,upperdir={at}/changes,workdir={at}/work overlay {
 for place in proc dev sys; do mount --rbind /$place {at}/root/$place; done
 mkdir -p {at}/root/{shown}
 mount --rbind {shown} {at}/root/{shown}
-exec chroot {at}/root bash -euc {script}
+exec chroot {at}/root /usr/bin/env PATH=/usr/sbin:/usr/bin:/sbin:/bin bash -euc {script}
 """
 
 

@@ -24,19 +24,12 @@ from lib.patience import PATIENCE_SECONDS
 from pyswarm.agent_runtime.kernel import cgroup_layout, syscalls
 from pyswarm.agent_runtime.kernel import numbers as n
 
-PACKAGES = ("crun", "runc", "podman", "docker.io")
 TRUE = ("/bin/true",)
 SLEEP = ("/bin/sleep", "3600")
 _CONFINED = "grep -Eq 'CapEff:.00000000(a80425fb|800405fb)' $0 && grep -q 'Seccomp:.2' $0"
 CONFINED = ("/bin/sh", "-c", _CONFINED, "/proc/self/status")
 """Succeeds with a seccomp filter and docker's capabilities, or podman's: a race is fair when all carry the same."""
 _CLONE_FS, _MS_BIND = 0x200, 0x1000
-
-
-def install() -> None:
-    """Install the peers' Debian packages; their services are not started."""
-    script = Path(__file__).parents[2] / "deploy/install-prerequisites.sh"
-    subprocess.run([str(script), *PACKAGES], check=True)
 
 
 @contextmanager

@@ -16,11 +16,10 @@ from pathlib import Path
 from typing import Any
 
 import grpc.aio
-import pytest
 from lib import runtime_process
 from lib.patience import PATIENCE_SECONDS
 
-from pyswarm.agent_runtime.kernel import cgroup_layout, executor
+from pyswarm.agent_runtime.kernel import cgroup_layout
 from pyswarm.agent_runtime.kernel.cgroups import Cgroups
 from pyswarm.agent_runtime.kernel.process import start_ticks
 from pyswarm.proto.paths import NodePaths
@@ -30,7 +29,7 @@ from pyswarm.proto.v1.runtime_pb2_grpc import RuntimeStub
 
 EITHER_EXECUTOR = [
     "python",
-    pytest.param("native", marks=pytest.mark.skipif(not executor.HAS_NATIVE, reason="it was not built")),
+    "native",
 ]
 """What a fixture is run with whose tests hold for both; `settings_of` makes a daemon's settings of it."""
 

@@ -10,6 +10,7 @@ import shlex
 from dataclasses import dataclass
 from pathlib import Path
 
+from lib.declared_programs import LINKS_VARIABLE
 from lib.uml_kernel import MODULES, registers_library
 
 _STATUS = "exit status of the command:"
@@ -27,7 +28,7 @@ def _init(command: list[str], directory: Path) -> str:
     (overlay,) = MODULES.rglob("overlay.ko")
     tree = shlex.quote(str(directory))
     return f"""#!/bin/sh
-export PATH=/run/bin:/usr/sbin:/usr/bin:/sbin:/bin HOME=/root PYTHONDONTWRITEBYTECODE=1
+export PATH=/run/bin:/usr/sbin:/usr/bin:/sbin:/bin HOME=/root PYTHONDONTWRITEBYTECODE=1 {LINKS_VARIABLE}=
 mount -t proc proc /proc; mount -t sysfs sys /sys
 mkdir -p /dev/shm /dev/pts; mount -t tmpfs tmpfs /dev/shm; mount -t devpts devpts /dev/pts
 mkdir /dev/shm/tree; mount --bind {tree} /dev/shm/tree

@@ -6,10 +6,6 @@ from pathlib import Path
 
 import pytest
 
-from pyswarm.manager.memory import IS_NATIVE
-
-pytestmark = pytest.mark.skipif(not IS_NATIVE, reason="the C extension is not built: there is no compiler")
-
 _ENABLED = Path("/sys/kernel/mm/transparent_hugepage/enabled")
 
 _PRELUDE = """
@@ -28,7 +24,7 @@ def _run(program: str) -> None:
 
 
 @pytest.mark.skipif(
-    not _ENABLED.exists() or "[never]" in _ENABLED.read_text(), reason="this kernel gives nobody huge pages"
+    not _ENABLED.exists() or "[never]" in _ENABLED.read_text(), reason="the kernel lacks transparent huge pages"
 )
 def test_what_is_remembered_lies_in_huge_pages_and_what_is_forgotten_is_given_back() -> None:
     _run("""

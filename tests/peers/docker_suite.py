@@ -168,7 +168,6 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("word", nargs="?", default="")
     word = parser.parse_args().word
-    oci_peers.install()
     signal.signal(signal.SIGTERM, lambda number, _frame: sys.exit(128 + number))  # clean up then, too
     lines = [line for line in _lines(ONE_SHOT) if word in line]
     commands = [f"run --rm {line if '{image}' in line else '{image} ' + line}" for line in lines]

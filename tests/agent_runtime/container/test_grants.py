@@ -191,7 +191,7 @@ async def test_block_io_and_real_time_are_set_where_the_kernel_has_them(shared_h
     lacks = (await shared_host.stub.GetVersion(pb.GetVersionRequest())).lacks
     disks = sorted(Path("/dev").glob("loop[0-9]"))
     if {"blkio-rates", "real-time"} & set(lacks) or not disks:
-        pytest.skip("needs cgroup v1 with both, and a loop device to name")
+        pytest.skip("the kernel lacks these cgroup v1 controllers, or a loop device")
     limits = [types.DeviceLimits(path=str(disks[0]), read_bytes=1 << 20, weight=50)]
     tuning = types.Tuning(device_limits=limits, blkio_weight=100, cpu_realtime_runtime_us=1000, swappiness="0")
     script = "cd /sys/fs/cgroup; cat blkio/*read_bps_device cpu/cpu.rt_runtime_us memory/memory.swappiness"
@@ -237,8 +237,6 @@ async def test_mounts_below_a_directory_come_and_go_as_its_options_say(layer: Pa
 @pytest.mark.long
 async def test_a_profile_of_a_distribution_lets_a_container_run(shared_host: RuntimeHost):
     profile = Path("/usr/share/containers/seccomp.json")
-    if not profile.exists():
-        pytest.skip("needs Debian's golang-github-containers-common")
     wanted = types.Confinement(seccomp=profile.read_text())
     script = "grep Seccomp: /proc/self/status | cut -f 2"
     assert await shared_host.shell(script, confinement=wanted, user="1000", new_privileges=True) == (0, ["2"])

@@ -11,7 +11,6 @@ import pytest
 import pytest_asyncio
 from lib.runtime_host import EITHER_EXECUTOR, RuntimeHost, runtime_host, settings_of
 
-from pyswarm.agent_runtime.kernel import executor
 from pyswarm.agent_runtime.kernel.cgroup_usage import read_usage
 from pyswarm.proto.errors import FailedPrecondition, NotFound
 from pyswarm.proto.v1 import runtime_pb2 as pb
@@ -206,7 +205,6 @@ async def test_one_with_a_terminal_waits_too(host: RuntimeHost) -> None:
     assert [line.strip() for line in await host.lines("box")] == ["terminal"]
 
 
-@pytest.mark.skipif(not executor.HAS_NATIVE, reason="a child of Python's keeps Python")
 async def test_one_that_waits_costs_little_memory(layer: Path) -> None:
     async with runtime_host(layer) as host:
         await host.create("first", "true")

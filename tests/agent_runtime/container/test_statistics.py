@@ -70,7 +70,7 @@ async def test_what_is_written_to_disk_is_counted(host: RuntimeHost) -> None:
     assert used.block_written_bytes >= 8 * MIB
 
 
-@pytest.mark.skipif(not os.path.exists("/proc/pressure/cpu"), reason="this kernel keeps no account of pressure")
+@pytest.mark.skipif(not os.path.exists("/proc/pressure/cpu"), reason="the kernel lacks pressure stall information")
 async def test_waiting_for_a_processor_shows_as_pressure(host: RuntimeHost) -> None:
     limits = types.Resources(nano_cpus=50_000_000)
     await host.start("box", "sh", "-c", "i=0; while test $i -lt 50000; do i=$((i+1)); done; echo up; sleep 1000",

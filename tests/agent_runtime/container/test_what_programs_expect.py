@@ -26,7 +26,7 @@ def _program_of_32_bits(says: bytes) -> bytes:
     return elf + segment + code + says
 
 
-@pytest.mark.skipif(ARCHITECTURE != "x86_64", reason="the program is for i386")
+@pytest.mark.skipif(ARCHITECTURE != "x86_64", reason="the kernel lacks i386 system calls")
 async def test_programs_of_32_bits_run(shared_host: RuntimeHost, tmp_path: Path) -> None:
     tmp_path.chmod(0o755)
     program = tmp_path / "hello"

@@ -6,13 +6,12 @@ from pathlib import Path
 
 import pytest
 
-from pyswarm.agent_runtime.kernel import calls
 from pyswarm.agent_runtime.kernel import numbers as n
 from pyswarm.agent_runtime.kernel.calls import Calls, close_all
 
 EITHER = pytest.mark.parametrize(
     "native",
-    [False, pytest.param(True, marks=pytest.mark.skipif(not calls.HAS_NATIVE, reason="it was not built"))],
+    [False, True],
 )
 
 

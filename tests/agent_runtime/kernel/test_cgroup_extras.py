@@ -43,7 +43,7 @@ def test_a_parent_counts_from_our_place_apart_or_from_the_top_and_is_no_containe
 
 
 @pytest.mark.kernel
-@pytest.mark.skipif(cgroup_layout.detect().version != "hybrid", reason="elsewhere container/test_grants.py shows it")
+@pytest.mark.skipif(cgroup_layout.detect().version != "hybrid", reason="the kernel lacks the hybrid layout")
 def test_the_filter_of_version_2_lets_through_what_was_granted(tmp_path: Path, monkeypatch: pytest.MonkeyPatch):
     # This hierarchy has no controllers, so it can have no limits.
     monkeypatch.setattr(Cgroups, "hand_down_controllers", lambda *_: None)

@@ -221,7 +221,7 @@ def test_a_parent_outside_of_the_hierarchy_is_refused(parent: str, tmp_path: Pat
 
 
 @pytest.mark.kernel
-@pytest.mark.skipif("devices" not in cgroup_layout.detect().v1, reason="cgroup v2 has no files for devices")
+@pytest.mark.skipif("devices" not in cgroup_layout.detect().v1, reason="the kernel lacks v1 device cgroups")
 @pytest.mark.parametrize("has_containers", [False, True])
 def test_containers_may_use_the_usual_devices_whoever_was_there_before(has_containers: bool) -> None:
     cgroups = Cgroups(cgroup_layout.detect(), f"pyswarm-test-dev-{os.getpid()}")
@@ -242,7 +242,7 @@ def test_containers_may_use_the_usual_devices_whoever_was_there_before(has_conta
 
 
 @pytest.mark.kernel
-@pytest.mark.skipif(cgroup_layout.detect().version != "v2", reason="controllers are handed down in cgroup v2 only")
+@pytest.mark.skipif(cgroup_layout.detect().version != "v2", reason="the kernel lacks cgroup v2 controllers")
 def test_inside_a_container_what_is_in_the_top_cgroup_makes_room() -> None:
     machine = cgroup_layout.detect().unified
     assert machine is not None

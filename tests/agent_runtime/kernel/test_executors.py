@@ -13,10 +13,8 @@ from pyswarm.agent_runtime.kernel.program import HEADER, OPERATION, POINTER, Wri
 
 pytestmark = pytest.mark.kernel
 
-needs_native = pytest.mark.skipif(not executor.HAS_NATIVE, reason="the C executor was not built: no compiler")
 
-
-@pytest.mark.parametrize("kind", ["python", pytest.param("native", marks=needs_native)])
+@pytest.mark.parametrize("kind", ["python", "native"])
 @pytest.mark.parametrize("case", executor_cases.CASES)
 def test_both_executors(case: str, kind: str) -> None:
     done = subprocess.run(
@@ -46,7 +44,6 @@ def _with_a_pointer(place: int, target: int) -> bytes:
     return bytes(encoded)
 
 
-@needs_native
 @pytest.mark.parametrize(
     "encoded",
     [
@@ -66,7 +63,6 @@ def test_the_c_executor_refuses_a_program_that_points_out_of_itself(encoded: byt
         executor.clone(encoded, [], into_cgroup=None, native=True)
 
 
-@needs_native
 def test_the_c_executor_refuses_more_descriptors_than_slots() -> None:
     with pytest.raises(ValueError, match="descriptors"):
         executor.clone(_with_one_call(), [0] * 255, into_cgroup=None, native=True)

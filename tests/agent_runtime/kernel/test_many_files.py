@@ -5,12 +5,11 @@ from pathlib import Path
 
 import pytest
 
-from pyswarm.agent_runtime.kernel import many_files
 from pyswarm.agent_runtime.kernel.many_files import read_files
 
 EITHER = pytest.mark.parametrize(
     "native",
-    [False, pytest.param(True, marks=pytest.mark.skipif(not many_files.HAS_NATIVE, reason="it was not built"))],
+    [False, True],
 )
 
 

@@ -106,7 +106,7 @@ _CALLS_OF_X86 = {
 _CLOSED_ON_X86 = {"mount": 21, "reboot": 88, "iopl": 110, "init_module": 128, "keyctl": 288, "unshare": 310, "bpf": 357}
 
 
-@pytest.mark.skipif(ARCHITECTURE != "x86_64", reason="tells the calls of its 32-bit programs")
+@pytest.mark.skipif(ARCHITECTURE != "x86_64", reason="the kernel lacks i386 system calls")
 def test_32_bit_programs_may_do_what_others_may() -> None:
     code = decoded(seccomp.compile_profile(profile(capabilities.DEFAULT, ARCHITECTURE)))
 

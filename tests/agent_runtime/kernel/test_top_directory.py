@@ -1,6 +1,7 @@
 """Directories of unrelated things say so where the file system wants to know, and are left alone elsewhere."""
 
 import subprocess
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -14,28 +15,30 @@ def attributes(folder: Path) -> str:
     return subprocess.run(["lsattr", "-d", str(folder)], check=True, capture_output=True, text=True).stdout.split()[0]
 
 
-def file_system(folder: Path) -> str:
-    return subprocess.run(
-        ["stat", "--file-system", "--format=%T", str(folder)], check=True, capture_output=True, text=True
-    ).stdout.strip()
+@pytest.fixture
+def ext4(tmp_path: Path) -> Iterator[Path]:
+    image, folder = tmp_path / "ext4.img", tmp_path / "mounted"
+    folder.mkdir()
+    subprocess.run(["mkfs.ext4", "-q", image, "8M"], check=True, capture_output=True)
+    subprocess.run(["mount", "-o", "loop", image, folder], check=True)
+    yield folder
+    subprocess.run(["umount", folder], check=True)
 
 
-def test_a_directory_on_ext4_is_marked_once_and_keeps_what_else_it_says(tmp_path: Path) -> None:
-    if file_system(tmp_path) != "ext2/ext3":
-        pytest.skip("temporary files are not on ext4")
-    subprocess.run(["chattr", "+d", str(tmp_path)], check=True)
-    assert "T" not in attributes(tmp_path)
-    assert mark_top_directory(tmp_path)
-    assert mark_top_directory(tmp_path)
-    assert {"T", "d"} <= set(attributes(tmp_path))
+@pytest.mark.kernel
+def test_a_directory_on_ext4_is_marked_once_and_keeps_what_else_it_says(ext4: Path) -> None:
+    subprocess.run(["chattr", "+d", str(ext4)], check=True)
+    assert "T" not in attributes(ext4)
+    assert mark_top_directory(ext4)
+    assert mark_top_directory(ext4)
+    assert {"T", "d"} <= set(attributes(ext4))
 
 
 def test_a_file_system_without_block_groups_is_left_as_it_is() -> None:
     assert not mark_top_directory(Path("/proc"))
 
 
-def test_containers_are_unrelated_to_each_other(tmp_path: Path) -> None:
-    if file_system(tmp_path) != "ext2/ext3":
-        pytest.skip("temporary files are not on ext4")
-    StateDirectory(tmp_path / "containers").prepare()
-    assert "T" in attributes(tmp_path / "containers")
+@pytest.mark.kernel
+def test_containers_are_unrelated_to_each_other(ext4: Path) -> None:
+    StateDirectory(ext4 / "containers").prepare()
+    assert "T" in attributes(ext4 / "containers")

@@ -7,8 +7,7 @@ import pytest
 
 from pyswarm.agent_runtime.kernel import trees
 
-needs_native = pytest.mark.skipif(not trees.HAS_NATIVE, reason="it was not built: no compiler")
-EITHER = pytest.mark.parametrize("native", [False, pytest.param(True, marks=needs_native)])
+EITHER = pytest.mark.parametrize("native", [False, True])
 
 
 @EITHER
@@ -70,7 +69,6 @@ def test_what_is_no_tree_is_an_error(tmp_path: Path, native: bool, name: str, er
     assert (tmp_path / "file").exists()
 
 
-@needs_native
 def test_no_descriptor_stays_open(tmp_path: Path) -> None:
     before = set(os.listdir("/proc/self/fd"))
     (tmp_path / "tree/a/b/c").mkdir(parents=True)

@@ -17,7 +17,7 @@ def unified() -> Path:
     """The place of the test's containers in cgroup v2."""
     top = cgroup_layout.detect().unified
     if top is None:
-        pytest.skip("this machine has no cgroup v2")
+        pytest.skip("the kernel lacks cgroup v2")
     return top / f"pyswarm-oci-test-{os.getpid()}"
 
 

@@ -16,7 +16,6 @@ _PARENT = f"pyswarm-drivers-{os.getpid()}"
 
 @pytest.fixture(scope="module", params=["docker", "podman"])
 def driver(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory, layer: Path) -> Iterator[Driver]:
-    oci_peers.install()
     folder = tmp_path_factory.mktemp(request.param)
     kind = oci_peers.Docker if request.param == "docker" else oci_peers.Podman
     with oci_peers.private_view(folder / "cgroup"):

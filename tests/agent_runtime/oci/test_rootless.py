@@ -17,8 +17,8 @@ from pyswarm.agent_runtime.oci.rootless import rootless_spec
 
 kernel = pytest.mark.kernel
 _LAYOUT = cgroup_layout.detect()
-on_v1 = pytest.mark.skipif(not _LAYOUT.v1, reason="here a subtree could be delegated")
-on_v2 = pytest.mark.skipif(bool(_LAYOUT.v1), reason="only cgroup v2 can be delegated")
+on_v1 = pytest.mark.skipif(not _LAYOUT.v1, reason="the kernel lacks cgroup v1")
+on_v2 = pytest.mark.skipif(bool(_LAYOUT.v1), reason="the kernel lacks cgroup v2 controllers")
 
 
 @pytest.fixture

@@ -169,7 +169,6 @@ async def test_what_is_no_call_of_ours_is_refused(client: Client, engine: Engine
             pass
 
 
-@pytest.mark.skipif(not Path("/usr/bin/docker").exists(), reason="needs Debian's docker")
 async def test_debians_docker_builds_by_buildkit_unasked(engine: EngineClient, tmp_path: Path) -> None:
     files = {
         "Real": COPY_ALL,

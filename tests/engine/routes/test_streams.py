@@ -4,7 +4,6 @@ import asyncio
 import base64
 import json
 import os
-import shutil
 import subprocess
 from collections.abc import AsyncIterator
 from pathlib import Path
@@ -21,7 +20,6 @@ from pyswarm.engine.node import Node
 from pyswarm.proto.codec.docker.frames import frame
 
 pytestmark = [pytest.mark.kernel, pytest.mark.long]
-needs_docker = pytest.mark.skipif(shutil.which("docker") is None, reason="it needs the docker command")
 
 ALL = "stream=1&stdin=1&stdout=1&stderr=1"
 
@@ -193,7 +191,6 @@ async def test_the_node_tells_what_it_has_and_uses(engine: Engine) -> None:
     assert len((await engine.ask("GET", f"{container}/top")).json["Processes"]) == 1
 
 
-@needs_docker
 async def test_docker_run_has_all_its_output_over_tls(own_node: OwnNode, tmp_path: Path) -> None:
     ca, sent = ClusterCA(), os.urandom(1 << 20)
     paths = node_of(ca, tmp_path)

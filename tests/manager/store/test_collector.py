@@ -16,12 +16,10 @@ from lib.patience import eventually
 from pyswarm.manager.store import collector
 from pyswarm.manager.store.apply import Entry, encode_entry
 from pyswarm.manager.store.changes import Create, Update
-from pyswarm.manager.store.collector import IS_NATIVE, apart, set_up_collector
+from pyswarm.manager.store.collector import apart, set_up_collector
 from pyswarm.manager.store.groups import Group
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.store import Store
-
-pytestmark = pytest.mark.skipif(not IS_NATIVE, reason="the C extension is not built: there is no compiler")
 
 TASKS = 2_000
 TUPLES = 20_000

@@ -24,7 +24,6 @@ from pyswarm.deploy.lab.topology import GATEWAY
 
 pytestmark = [pytest.mark.kernel, pytest.mark.long]
 IS_ALL = bool(os.environ.get("ALL_IMAGES"))
-of_the_whole = pytest.mark.skipif(not IS_ALL, reason="`make test-images` runs it")
 
 
 class Case(NamedTuple):
@@ -157,7 +156,7 @@ def _traveller(makers: Makers, tool: Tool, name: str) -> str:
     return _id(tool, name)
 
 
-@pytest.mark.parametrize("way", ["registry", pytest.param("archive", marks=of_the_whole)])
+@pytest.mark.parametrize("way", ["registry", pytest.param("archive", marks=pytest.mark.thorough)])
 def test_the_others_take_what_is_built_here(makers: Makers, way: str) -> None:
     name, file = f"ours-{way}", makers.folder / "given.tar"
     image = _traveller(makers, makers.ours, name)
@@ -182,7 +181,7 @@ def test_what_dockerd_has_pushed_runs_here_and_goes_on_with_its_digest(makers: M
     assert _digest(makers, "onward") == _digest(makers, "theirs")
 
 
-@of_the_whole
+@pytest.mark.thorough
 @pytest.mark.parametrize(
     "way",
     [
@@ -214,7 +213,7 @@ def test_what_the_others_hand_over_runs_here(makers: Makers, way: str) -> None:
     assert _saved(ours, here, file)[1] == _saved(makers.docker, name, first)[1]
 
 
-@of_the_whole
+@pytest.mark.thorough
 def test_zstd_is_pushed_for_those_who_ask(makers: Makers) -> None:
     image = _traveller(makers, makers.ours, "zstd")
     makers.ours("push", "--compression=zstd", f"{makers.ours.registry}/zstd")
@@ -222,7 +221,7 @@ def test_zstd_is_pushed_for_those_who_ask(makers: Makers) -> None:
     assert _id(makers.podman, f"{makers.podman.registry}/zstd") == image
 
 
-@of_the_whole
+@pytest.mark.thorough
 @pytest.mark.parametrize(
     "command",
     [

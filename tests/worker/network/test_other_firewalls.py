@@ -1,7 +1,6 @@
 """Containers are reached, and reach others, whatever other firewalls their machine has and whoever loads those anew."""
 
 import asyncio
-import shutil
 import socket
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
@@ -17,7 +16,6 @@ from pyswarm.worker.network.node_network import NodeNetwork
 
 pytestmark = [
     pytest.mark.kernel,
-    pytest.mark.skipif(shutil.which("iptables") is None, reason="takes iptables, as the firewalls in question do"),
 ]
 
 

@@ -26,7 +26,7 @@ from pyswarm.proto.paths import NodePaths
 from pyswarm.worker.supervisor import engine_listeners, engine_settings
 from pyswarm.worker.supervisor.engine_daemon import EngineDaemon
 
-as_root = pytest.mark.skipif(os.geteuid() != 0, reason="it needs root")
+as_root = pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
 
 
 @pytest.fixture

@@ -1,7 +1,6 @@
 """A restartable container outlives its daemon and a power cut, on a real file system that loses what was not synced."""
 
 import asyncio
-import shutil
 import subprocess
 from pathlib import Path
 
@@ -41,9 +40,7 @@ async def boot(host: RuntimeHost, disk: Path) -> None:
     await host.start_daemon()
 
 
-@pytest.mark.skipif(
-    not shutil.which("mkfs.ext4") or not Path("/dev/loop-control").exists(), reason="it needs ext4 on a loop device"
-)
+@pytest.mark.skipif(not Path("/dev/loop-control").exists(), reason="the kernel lacks loop devices")
 async def test_what_it_has_synced_is_there_after_a_power_cut(layer: Path, tmp_path: Path) -> None:
     before, after = tmp_path / "before", tmp_path / "after"
     await asyncio.to_thread(run, "mkfs.ext4", "-q", before, "32M")

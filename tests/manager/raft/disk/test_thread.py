@@ -25,8 +25,7 @@ SEALER = Sealer(b"d" * 32)
 DISK_BYTES = 64 * 1024 * 1024
 FIFREEZE, FITHAW = 0xC0045877, 0xC0045878
 
-needs_native = pytest.mark.skipif(not disk_thread.HAS_NATIVE, reason="the C extension was not built: no compiler")
-both = pytest.mark.parametrize("make", [DiskThread, pytest.param(NativeDiskThread, marks=needs_native)])
+both = pytest.mark.parametrize("make", [DiskThread, NativeDiskThread])
 
 
 class Watched(RealDisk):
@@ -89,7 +88,6 @@ async def test_frames_and_jobs_are_done_in_the_order_in_which_they_were_given(
     assert sizes == sorted(set(sizes))
 
 
-@needs_native
 async def test_a_frame_that_fits_its_segment_is_written_by_the_native_thread(tmp_path: Path) -> None:
     disk = Watched()
     thread, wal = NativeDiskThread(), opened(tmp_path, disk)
@@ -166,7 +164,6 @@ def held_by_this_process() -> set[str]:
     return {f"{kind} {name}" for kind in ("task", "fd") for name in os.listdir(f"/proc/self/{kind}")}
 
 
-@needs_native
 def test_a_writer_takes_one_write_at_a_time() -> None:
     from pyswarm.manager.raft.disk._disk_writer import Writer
 
@@ -188,7 +185,6 @@ def test_a_writer_takes_one_write_at_a_time() -> None:
     os.close(null)
 
 
-@needs_native
 async def test_a_segment_is_filled_with_zeros_ahead_of_its_frames(tmp_path: Path) -> None:
     thread, wal = NativeDiskThread(), opened(tmp_path, segment_bytes=2 * FILL_BYTES)
     contents = [b"%d" % number * 30_000 for number in range(8)]
@@ -213,7 +209,6 @@ def marked_file(tmp_path: Path) -> Iterator[int]:
     os.close(descriptor)
 
 
-@needs_native
 def test_what_is_filled_is_what_was_asked_for_and_later_writes_stay(marked_file: int) -> None:
     from pyswarm.manager.raft.disk._disk_writer import Writer
 
@@ -231,7 +226,6 @@ def test_what_is_filled_is_what_was_asked_for_and_later_writes_stay(marked_file:
     writer.close()
 
 
-@needs_native
 def test_whoever_waits_for_ever_waits_until_all_is_filled(marked_file: int) -> None:
     from pyswarm.manager.raft.disk._disk_writer import Writer
 
@@ -245,7 +239,6 @@ def test_whoever_waits_for_ever_waits_until_all_is_filled(marked_file: int) -> N
     writer.close()
 
 
-@needs_native
 def test_what_cannot_be_filled_is_told_of_the_next_write(marked_file: int) -> None:
     from pyswarm.manager.raft.disk._disk_writer import Writer
 
@@ -294,7 +287,7 @@ def frozen(directory: Path) -> Iterator[None]:
 
 
 @pytest.mark.kernel
-@pytest.mark.parametrize("native", [False, pytest.param(True, marks=needs_native)])
+@pytest.mark.parametrize("native", [False, True])
 async def test_a_file_system_that_stands_still_costs_no_leadership(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, native: bool
 ) -> None:

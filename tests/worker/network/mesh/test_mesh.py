@@ -3,7 +3,6 @@
 Throughout, port 8080 has one task on each of the second and third machine, for TCP, UDP and both versions of IP.
 """
 
-import shutil
 import socket
 import threading
 from collections import Counter
@@ -309,7 +308,6 @@ def test_what_others_remove_of_the_mesh_is_restored_at_the_next_look(mesh: Machi
     assert [ask(mesh.client, address, 8014)[0] for address in (first.address, first.address6)] == ["only"] * 2
 
 
-@pytest.mark.skipif(shutil.which("iptables") is None, reason="takes iptables, as the firewalls in question do")
 def test_a_firewall_that_drops_what_is_forwarded_drops_nothing_of_the_mesh(mesh: Machines):
     first = mesh.nodes[0]
     table = "table {0} filter {{ chain FORWARD {{ type filter hook forward priority 0; policy {1}; }}; }}; "

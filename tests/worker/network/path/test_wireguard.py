@@ -68,7 +68,7 @@ def nodes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[Node]]:
     folder = tmp_path_factory.mktemp("wireguard")
     with nodes_on_a_switch(folder, 2) as made:
         if not made[1].run(lambda: data_path_of(NodePaths(folder), address="", towards="")).public_key:
-            pytest.skip("this kernel has no WireGuard")
+            pytest.skip("the kernel lacks WireGuard")
         yield made
 
 
