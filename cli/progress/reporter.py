@@ -4,8 +4,10 @@ import shutil
 from collections.abc import Sequence
 from typing import TextIO
 
+from pyswarm.cli.output import write_raw
 from pyswarm.cli.progress.bars import bars, news
 from pyswarm.cli.progress.convergence import ServiceProgress
+from pyswarm.proto.printable import escape_line
 
 
 class Reporter:
@@ -25,16 +27,17 @@ class Reporter:
         else:
             for progress in progresses:
                 for line in news(self._told.get(progress.name), progress):
-                    self._out.write(f"{line}\n")
+                    self._out.write(f"{escape_line(line)}\n")
                 self._told[progress.name] = progress
         self._out.flush()
 
     def _redraw(self, progresses: Sequence[ServiceProgress]) -> None:
         size = shutil.get_terminal_size()
-        lines = bars(progresses, width=size.columns, height=size.lines)
+        # Escapes make a line longer, and one that wraps would break the redraw.
+        lines = [escape_line(line)[: size.columns] for line in bars(progresses, width=size.columns, height=size.lines)]
         if lines == self._lines:
             return
         # Up to the first of our lines, then erase to the end of the screen.
         back = f"\x1b[{len(self._lines)}A\x1b[J" if self._lines else ""
-        self._out.write(back + "".join(f"{line}\n" for line in lines))
+        write_raw(self._out, back + "".join(f"{line}\n" for line in lines))
         self._lines = lines

@@ -40,6 +40,7 @@ from pyswarm.cli.commands.stacks.stack_plan import plan, rollback
 from pyswarm.cli.commands.stacks.stack_powers import fitted_to_allowances
 from pyswarm.cli.flags.unsupported import registry_auth_option
 from pyswarm.cli.noun import Noun
+from pyswarm.cli.output import echo_document
 from pyswarm.cli.progress.convergence import Goal
 from pyswarm.cli.progress.follow import goal_before
 from pyswarm.cli.records import ServiceRow, TaskList
@@ -151,7 +152,7 @@ def config(files: Sequence[str], env_files: Sequence[str], skip_interpolation: b
     if not skip_interpolation:
         parse_texts(texts, files, "stack", environment)
     environment_or_none = None if skip_interpolation else environment
-    click.echo(merged_text(texts, environment=environment_or_none, read_text=reader_beside(files)), nl=False)
+    echo_document(merged_text(texts, environment=environment_or_none, read_text=reader_beside(files)), end="")
 
 
 @stack.command("rm", help="Remove stacks.")
