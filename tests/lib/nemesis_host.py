@@ -12,11 +12,12 @@ import time
 from collections.abc import Collection
 from pathlib import Path
 
+from lib.host_faults import FAKETIME_LIBRARY, enable_clock_offset, set_clock_offset
+
 from pyswarm.deploy.lab.machine import LabHost
 from pyswarm.deploy.lab.process import ProcessHandle
 
-FAKETIME_LIBRARY = Path("/usr/lib/x86_64-linux-gnu/faketime/libfaketimeMT.so.1")
-"""Of the Debian package libfaketime; the variant for programs with threads."""
+__all__ = ["FAKETIME_LIBRARY", "NemesisHost"]
 
 DISK_BYTES = 192 * 1024 * 1024
 DAEMON = b"pyswarm.manager.main"
@@ -26,7 +27,6 @@ class NemesisHost:
     def __init__(self, host: LabHost, directory: Path) -> None:
         self.host = host
         self._directory = directory
-        self._clock = directory / f"{host.name}.clock"
         self._ballast = host.state / "var/lib/pyswarm/manager/ballast"
         self._shift_seconds = 0.0
 
@@ -42,16 +42,7 @@ class NemesisHost:
 
     def prepare_clock(self) -> None:
         """Have every process of the host take the time from a file. To be called before the boot."""
-        self.set_clock(0.0)
-        self.host.extra_environment |= {
-            "LD_PRELOAD": str(FAKETIME_LIBRARY),
-            "FAKETIME_TIMESTAMP_FILE": str(self._clock),
-            # The file is read again at most a second after a jump: at every call, it took a fifth of a manager's time.
-            "FAKETIME_CACHE_DURATION": "1",
-            # A jump of the wall clock leaves the monotonic clock alone, on a real machine too.
-            "FAKETIME_DONT_FAKE_MONOTONIC": "1",
-            "FAKETIME_DONT_RESET": "1",
-        }
+        enable_clock_offset(self.host)
 
     def mount_disk(self) -> None:
         """Put a file system of its own under the manager's files. To be called between boot and join."""
@@ -119,9 +110,7 @@ class NemesisHost:
 
     def set_clock(self, shift_seconds: float) -> None:
         """Have the host's wall clock differ from the machine's by this much, at once."""
-        aside = self._clock.with_suffix(".new")
-        aside.write_text(f"{shift_seconds:+.3f}\n")
-        aside.rename(self._clock)
+        set_clock_offset(self.host, shift_seconds)
         self._shift_seconds = shift_seconds
 
     def jump_clock(self, seconds: float) -> None:
