@@ -6,7 +6,8 @@ Docker's), 130 for Ctrl-C.
 
 import click
 
-from pyswarm.proto.errors import SwarmError
+from pyswarm.proto.errors import InvalidStackFile, SwarmError
+from pyswarm.proto.printable import escape_message, escape_text
 
 EXIT_FAILURE = 1
 EXIT_BAD_FLAG = 125
@@ -25,7 +26,7 @@ def explain(error: Exception) -> tuple[str, int]:
     if isinstance(error, click.ClickException):
         return f"Error: {error.format_message()}", error.exit_code
     if isinstance(error, SwarmError):
-        return f"Error: {error}", EXIT_FAILURE
+        return error_text(error), EXIT_FAILURE
     if isinstance(error, OSError):
         place = f"{error.filename}: " if error.filename else ""
         return f"Error: {place}{error.strerror or error}", EXIT_FAILURE
@@ -33,6 +34,13 @@ def explain(error: Exception) -> tuple[str, int]:
         text = error.object[error.start : error.end]
         return f"Error: {text!r} is not valid Unicode\nWrite names and texts in UTF-8.", EXIT_FAILURE
     raise error
+
+
+def error_text(error: SwarmError) -> str:
+    """Return `Error: <cause>` and the remedy. The cause may quote a registry, a container or a node."""
+    # Editors read the `FILE:LINE:` at the start of each line of a stack file's errors.
+    cause = escape_text(error.message) if isinstance(error, InvalidStackFile) else escape_message(error.message)
+    return f"Error: {cause}\n{escape_text(error.remedy)}" if error.remedy else f"Error: {cause}"
 
 
 def _is_of_a_flag(error: click.UsageError) -> bool:

@@ -9,6 +9,7 @@ import click
 
 from pyswarm.cli.failure import EXIT_INTERRUPTED, explain
 from pyswarm.cli.lazy_group import Lazy, LazyGroup
+from pyswarm.cli.output import escaped_streams
 from pyswarm.cli.settings import Settings
 from pyswarm.cli.standard_streams import drop_what_cannot_be_written, prepare
 from pyswarm.proto.errors import SwarmError
@@ -112,8 +113,9 @@ _INSTEAD: Mapping[str, str] = {
 
 
 class _Root(LazyGroup):
-    """Turns every error into text on standard error and an exit status."""
+    """Escapes what commands print, and turns every error into text on standard error and an exit status."""
 
+    @escaped_streams()
     def main(self, args: Sequence[str] | None = None, **options: Any) -> Any:  # type: ignore[override]
         options.pop("standalone_mode", None)
         try:

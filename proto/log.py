@@ -11,6 +11,8 @@ import logging
 import sys
 from typing import Any
 
+from pyswarm.proto.printable import escape_line, escape_message
+
 
 class StructuredLogger:
     """A logger whose keyword arguments become fields; `bind` adds fields to every line."""
@@ -49,6 +51,16 @@ def _quoted(value: Any) -> str:
     return repr(text) if not text or any(c.isspace() or c in "\"'=" for c in text) else text
 
 
+class _EscapingFormatter(logging.Formatter):
+    """Keeps a record on one line, and indents its traceback, so that no logged text can forge a record."""
+
+    def formatMessage(self, record: logging.LogRecord) -> str:
+        return escape_line(super().formatMessage(record))
+
+    def format(self, record: logging.LogRecord) -> str:
+        return escape_message(super().format(record))
+
+
 def get_logger(name: str) -> StructuredLogger:
     return StructuredLogger(logging.getLogger(name))
 
@@ -57,7 +69,7 @@ def configure(*, component: str, level: str = "INFO") -> None:
     """Send every logger's lines to standard error, which the supervisor writes to the component's log file."""
     handler = logging.StreamHandler(sys.stderr)
     handler.setFormatter(
-        logging.Formatter(
+        _EscapingFormatter(
             f"%(asctime)s.%(msecs)03d %(levelname)s {component} %(name)s %(message)s", "%Y-%m-%dT%H:%M:%S"
         )
     )

@@ -1,7 +1,6 @@
 """`pyswarm events`."""
 
 import asyncio
-import json
 from collections.abc import Mapping, Sequence
 from functools import partial
 
@@ -10,14 +9,20 @@ import click
 from pyswarm.cli.client.control import connect
 from pyswarm.cli.client.event_following import follow_events
 from pyswarm.cli.client.run import run
-from pyswarm.cli.commands.shared import event_bounds_options, filter_option, format_option, parse_filters, say
+from pyswarm.cli.commands.shared import (
+    echo_event,
+    event_bounds_options,
+    filter_option,
+    format_option,
+    parse_filters,
+    say,
+)
 from pyswarm.cli.flags.since import parse_since
 from pyswarm.cli.noun import Command
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.cli.view.facts import rfc3339
 from pyswarm.proto.clock import SYSTEM_CLOCK
 from pyswarm.proto.codec.docker.events import cluster_event_json
-from pyswarm.proto.codec.template import render, unescape
 from pyswarm.proto.v1 import control_pb2 as pb
 
 _BY_TYPE = ("node", "service", "network", "secret", "config", "stack", "task")
@@ -56,7 +61,7 @@ async def _tell(
                     if not event.type:
                         _warn_of_a_gap(event.at, since)
                     elif _is_wanted(event, wanted):
-                        click.echo(_text(event, format_))
+                        echo_event(cluster_event_json(event) | {"Index": event.index}, event.at, format_)
         except TimeoutError:
             pass  # `until` has come
 
@@ -84,13 +89,3 @@ def _is_wanted(event: pb.ClusterEvent, wanted: Mapping[str, Sequence[str]]) -> b
         if found.isdisjoint(values):
             return False
     return True
-
-
-def _text(event: pb.ClusterEvent, format_: str) -> str:
-    row = cluster_event_json(event) | {"Index": event.index}
-    if format_ == "json":
-        return json.dumps(row, ensure_ascii=False)
-    if format_:
-        return render(unescape(format_), row)
-    told = ", ".join(f"{key}={value}" for key, value in sorted(event.attributes.items()))
-    return f"{rfc3339(event.at)} {event.type} {event.action} {event.id} ({told})"

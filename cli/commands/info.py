@@ -8,11 +8,10 @@ import click
 
 from pyswarm.cli.client.run import run
 from pyswarm.cli.client.supervisor import ask
-from pyswarm.cli.commands.shared import object_format_option
+from pyswarm.cli.commands.shared import echo_template, object_format_option
 from pyswarm.cli.noun import Command
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.cli.view.info import info_text, manager_info, network_info, node_info, with_dockers_names
-from pyswarm.proto.codec.template import render, unescape
 from pyswarm.proto.errors import Locked, SwarmError, Unavailable
 from pyswarm.proto.full_disk import full_disk
 from pyswarm.proto.settings_file import settings_in_force
@@ -33,7 +32,7 @@ def info(settings: Settings, format_: str) -> None:
     if format_ == "json":
         click.echo(json.dumps(with_dockers_names(found), ensure_ascii=False))
     elif format_:
-        click.echo(render(unescape(format_), with_dockers_names(found)))
+        echo_template(format_, with_dockers_names(found))
     else:
         click.echo(info_text(found))
 

@@ -23,6 +23,7 @@ from pyswarm.cli.commands.shared import (
 )
 from pyswarm.cli.flags.values import parse_labels
 from pyswarm.cli.noun import Noun
+from pyswarm.cli.output import echo_document
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.cli.view.payloads import (
     CONFIG_COLUMNS,
@@ -110,7 +111,7 @@ def _group(kind: str, columns: Sequence[Column], find: Find, make: Make, remove:
         found, failures = run(_each(settings, names, lambda client, name: find(client, [name])))
         payloads = [payload for group in found for payload in group]
         if pretty:
-            click.echo("\n\n".join(payload_pretty(payload) for payload in payloads))
+            echo_document("\n\n".join(payload_pretty(payload) for payload in payloads))
         else:
             echo_objects([payload_json(payload) for payload in payloads], format_)
         echo_each_failure(failures)

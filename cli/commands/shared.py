@@ -10,10 +10,15 @@ from typing import Any, Final, TypeVar
 
 import click
 
+from pyswarm.cli.failure import error_text
+from pyswarm.cli.output import write_raw
+from pyswarm.cli.view.facts import rfc3339
 from pyswarm.cli.view.table import Column, Row, render_list
-from pyswarm.proto.codec.template import render, unescape
+from pyswarm.cli.view.templates import compile_escaping
+from pyswarm.proto.codec.template import compiled, unescape
 from pyswarm.proto.codec.text_encoding import encoding_of
 from pyswarm.proto.errors import InvalidArgument, SwarmError
+from pyswarm.proto.printable import escape_line, escape_message
 
 Command = Callable[..., Any]
 T = TypeVar("T")
@@ -71,9 +76,27 @@ def event_bounds_options(command: Command) -> Command:
 
 def echo_list(rows: Sequence[Row], columns: Sequence[Column], *, format_: str, quiet: bool, id_key: str = "ID") -> None:
     """Print a list; nothing at all when it is empty and has no head."""
-    text = render_list(rows, columns, format_=format_, quiet=quiet, id_key=id_key)
+    text = render_list(rows, columns, format_=format_, quiet=quiet, id_key=id_key, exact_values=not sys.stdout.isatty())
     if rows or text:
-        click.echo(text)
+        write_raw(sys.stdout, f"{text}\n")
+
+
+def echo_template(format_: str, value: Mapping[str, Any]) -> None:
+    """Print a value by a `--format` template: escaped on a terminal, and exactly for a script."""
+    render = (compile_escaping if sys.stdout.isatty() else compiled)(unescape(format_))
+    write_raw(sys.stdout, f"{render(value)}\n")
+
+
+def echo_event(event: Mapping[str, Any], at: float, format_: str) -> None:
+    """Print an event, given by Docker's field names: on one line, as JSON, or by a template."""
+    if format_ == "json":
+        click.echo(json.dumps(event, ensure_ascii=False))
+    elif format_:
+        echo_template(format_, event)
+    else:
+        actor = event["Actor"]
+        attributes = ", ".join(f"{key}={value}" for key, value in sorted(actor["Attributes"].items()))
+        click.echo(escape_line(f"{rfc3339(at)} {event['Type']} {event['Action']} {actor['ID']} ({attributes})"))
 
 
 def echo_objects(objects: Sequence[Mapping[str, Any]], format_: str) -> None:
@@ -82,7 +105,7 @@ def echo_objects(objects: Sequence[Mapping[str, Any]], format_: str) -> None:
         click.echo(json.dumps(objects, indent=4, ensure_ascii=False))
     else:
         for each in objects:
-            click.echo(render(unescape(format_), each))
+            echo_template(format_, each)
 
 
 def parse_filters(
@@ -143,7 +166,7 @@ def say(text: str) -> None:
 
 def warn_of(warnings: Iterable[str]) -> None:
     for warning in warnings:
-        say(f"Warning: {warning}")
+        say(f"Warning: {escape_message(warning)}")
 
 
 async def each_of(names: Sequence[str], do: Callable[[str], Awaitable[T]]) -> tuple[list[T], list[SwarmError]]:
@@ -164,9 +187,9 @@ async def failures_of(names: Sequence[str], do: Callable[[str], Awaitable[None]]
     return failures
 
 
-def echo_each_failure(failures: Sequence[Exception]) -> None:
+def echo_each_failure(failures: Sequence[SwarmError]) -> None:
     """Raise the only failure as it is; tell all of several and raise the last one."""
     for error in failures[:-1]:
-        click.echo(f"Error: {error}", err=True)
+        say(error_text(error))
     if failures:
         raise failures[-1]

@@ -6,11 +6,10 @@ import platform
 import click
 
 from pyswarm.cli.client.run import run
-from pyswarm.cli.commands.shared import object_format_option
+from pyswarm.cli.commands.shared import echo_template, object_format_option
 from pyswarm.cli.noun import Command
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.cli.view.facts import render_facts
-from pyswarm.proto.codec.template import render, unescape
 from pyswarm.proto.errors import SwarmError
 from pyswarm.proto.version import VERSION
 
@@ -30,7 +29,7 @@ def version(settings: Settings, format_: str) -> None:
     if format_ == "json":
         click.echo(json.dumps(found))
     elif format_:
-        click.echo(render(unescape(format_), found))
+        echo_template(format_, found)
     else:
         click.echo(render_facts([("Client", client), ("Server", {"Version": server or f"unknown: {reason}"})]))
 

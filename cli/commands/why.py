@@ -7,12 +7,11 @@ from google.protobuf.json_format import MessageToDict
 
 from pyswarm.cli.client.control import connect
 from pyswarm.cli.client.run import run
-from pyswarm.cli.commands.shared import format_option
+from pyswarm.cli.commands.shared import echo_template, format_option
 from pyswarm.cli.noun import Command
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.cli.view.why import explanation_text
 from pyswarm.proto.clock import SYSTEM_CLOCK
-from pyswarm.proto.codec.template import render, unescape
 from pyswarm.proto.v1 import control_pb2 as pb
 
 
@@ -30,8 +29,10 @@ def why(settings: Settings, format_: str, name: str) -> None:
             return await client.explain(name)
 
     found = run(ask())
-    if format_:
-        told = MessageToDict(found, preserving_proto_field_name=True)
-        click.echo(json.dumps(told, ensure_ascii=False) if format_ == "json" else render(unescape(format_), told))
+    fields = MessageToDict(found, preserving_proto_field_name=True)
+    if format_ == "json":
+        click.echo(json.dumps(fields, ensure_ascii=False))
+    elif format_:
+        echo_template(format_, fields)
     else:
         click.echo(explanation_text(found, now=SYSTEM_CLOCK.now()))

@@ -3,12 +3,14 @@
 from collections.abc import Mapping, Sequence
 from datetime import UTC, datetime
 
+from pyswarm.proto.printable import escape_line
+
 Fact = tuple[str, str | Sequence[str] | Mapping[str, str]]
 _WIDTH = 19
 
 
 def render_facts(facts: Sequence[Fact]) -> str:
-    """Return `Name: value` lines, with values one below the other."""
+    """Return `Name: value` lines, with values one below the other. No value can add a line."""
     lines = []
     for name, value in facts:
         if isinstance(value, str):
@@ -18,7 +20,7 @@ def render_facts(facts: Sequence[Fact]) -> str:
             lines += [f"{name}:", *(_line(f" {key}", text) for key, text in given.items())] if given else []
         elif value:
             lines += [f"{name}:", *(f" {text}" for text in value)]
-    return "\n".join(lines)
+    return "\n".join(map(escape_line, lines))
 
 
 def rfc3339(moment: float) -> str:

@@ -116,7 +116,7 @@ def info_text(found: Mapping[str, Any]) -> str:
         ("Manager Addresses", [manager["Addr"] for manager in found.get("RemoteManagers", ())]),
         ("Daemons", _daemons(found.get("Daemons", ()))),
         ("Docker API", found.get("DockerAPI", ())),
-        ("Error", str(found.get("Error", ""))),
+        ("Error", " ".join(str(found.get("Error", "")).splitlines())),
         ("Settings", [f"{name} = {as_toml(value)}" for name, value in found.get("Settings", {}).items()]),
         ("Warnings", found.get("Warnings", ())),
     ]

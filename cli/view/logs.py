@@ -10,6 +10,7 @@ from msgspec import Struct
 from pyswarm.cli.records import TaskList
 from pyswarm.cli.view.facts import rfc3339
 from pyswarm.cli.view.tasks import SHORT_ID, task_name
+from pyswarm.proto.printable import escape_line
 from pyswarm.proto.v1.types_pb2 import LogPiece
 
 
@@ -38,7 +39,7 @@ def origin_of(task_id: str, listed: TaskList, style: LogStyle) -> str:
 def log_lines(piece: LogPiece, details: str, origin: str, style: LogStyle) -> bytes:
     """Return `[time ]origin[details ]data` and a newline for each line; the data as it is."""
     moment = f"{rfc3339(piece.timestamp)} " if style.timestamps else ""
-    head = f"{moment}{origin}{f'{details} ' if style.details else ''}".encode()
+    head = escape_line(f"{moment}{origin}{f'{details} ' if style.details else ''}").encode()
     # Nothing is done for each line: there may be millions.
     return head + (piece.data.replace(b"\n", b"\n" + head) if head else piece.data) + b"\n"
 

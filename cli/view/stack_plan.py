@@ -2,6 +2,7 @@
 
 from collections.abc import Iterator
 
+from pyswarm.proto.printable import escape_line
 from pyswarm.proto.v1 import control_pb2 as pb
 
 _WORDS = {
@@ -17,7 +18,7 @@ _TASKS_SHOWN = 20
 def plan_text(plan: pb.StackPlan) -> str:
     lines = [f"{change.kind.title()} {change.name}: {_WORDS[change.action]}" for change in plan.others]
     for service in plan.services:
-        lines += _service(service)
+        lines += map(escape_line, _service(service))
     starts = [task for service in plan.services for task in service.tasks]
     unplaced = sum(bool(task.why_not) for task in starts)
     stopped = sum(service.stopped for service in plan.services)

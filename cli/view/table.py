@@ -5,7 +5,9 @@ import re
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, NamedTuple
 
+from pyswarm.cli.view.templates import compile_escaping
 from pyswarm.proto.codec.template import compiled, heading, unescape
+from pyswarm.proto.printable import escape_line
 
 Row = Mapping[str, Any]
 """One object by Docker's field names."""
@@ -13,7 +15,7 @@ Row = Mapping[str, Any]
 _GAP = 3
 _WIDTH_MIN = 10
 _WORDS = re.compile(r"(?<=[a-z])(?=[A-Z])|(?<=[A-Z])(?=[A-Z][a-z])")
-_CONTROLS = re.compile(r"[\x00-\x1f\x7f-\x9f]+")
+_LINE_BREAKS = re.compile(r"[\t\n\r]+")
 
 
 class Column(NamedTuple):
@@ -29,33 +31,40 @@ def column(header: str, key: str) -> Column:
 
 
 def render_list(
-    rows: Sequence[Row], columns: Sequence[Column], *, format_: str = "", quiet: bool = False, id_key: str = "ID"
+    rows: Sequence[Row],
+    columns: Sequence[Column],
+    *,
+    format_: str = "",
+    quiet: bool = False,
+    id_key: str = "ID",
+    exact_values: bool = False,
 ) -> str:
     """Return the list as text without a final newline; "" when there is nothing to print.
 
     `format_` is "" or `table` for a table, `json`, a template, or `table` followed by a template.
+    Control characters in values are escaped; with `exact_values`, not those that a plain template prints.
     """
     if quiet and format_ in ("", "table"):
-        return "\n".join(str(row[id_key]) for row in rows)
+        return "\n".join(escape_line(str(row[id_key])) for row in rows)
     if format_ in ("", "table"):
         return render_table([c.header for c in columns], [[c.cell(row) for c in columns] for row in rows])
     if format_ == "json":
-        return "\n".join(json.dumps(row, ensure_ascii=False) for row in rows)
+        return "\n".join(escape_line(json.dumps(row, ensure_ascii=False)) for row in rows)
     if format_.startswith("table"):
         template = unescape(format_.removeprefix("table").strip(" "))
         headers = heading(template, lambda name: _header(name, columns)).split("\t")
-        line = compiled(template)
+        line = compile_escaping(template)
         return render_table(headers, [line(row).split("\t") for row in rows])
-    line = compiled(unescape(format_))
+    line = (compiled if exact_values else compile_escaping)(unescape(format_))
     return "\n".join(line(row) for row in rows)
 
 
 def render_table(headers: Sequence[str], rows: Sequence[Sequence[str]]) -> str:
     """Return columns as wide as their widest cell, three blanks apart, at least ten wide, as Docker's.
 
-    A row is one line, whatever a node or a program said: a line's end and a terminal's codes become a blank.
+    A row is one line: line breaks and tabs in a cell become a blank, and other control characters are escaped.
     """
-    lines = [[_CONTROLS.sub(" ", cell) for cell in row] for row in (headers, *rows)]
+    lines = [[escape_line(_LINE_BREAKS.sub(" ", cell)) for cell in row] for row in (headers, *rows)]
     count = max(len(line) for line in lines)
     widths = [
         max(_WIDTH_MIN, _GAP + max((len(line[i]) for line in lines if i < len(line)), default=0)) for i in range(count)

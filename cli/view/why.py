@@ -4,6 +4,7 @@ from collections.abc import Sequence
 
 from pyswarm.cli.view.table import render_table
 from pyswarm.proto.codec.human import ago
+from pyswarm.proto.printable import escape_line
 from pyswarm.proto.v1 import control_pb2 as pb
 
 NODES_SHOWN = 4
@@ -11,14 +12,14 @@ NODES_SHOWN = 4
 
 def explanation_text(found: pb.Explanation, *, now: float) -> str:
     head = f"{found.kind.title()} {found.name} ({found.id[:12]}): {found.state}"
-    parts = ["\n".join([head, *(f"  {fact}" for fact in found.facts)])]
+    parts = ["\n".join([escape_line(head), *(f"  {escape_line(fact)}" for fact in found.facts)])]
     if found.groups:
         parts.append(_groups(found.groups))
     if found.steps:
         rows = [[str(s.index or "-"), ago(s.at, now) if s.at else "", s.what, s.cause] for s in found.steps]
         parts.append(render_table(["INDEX", "WHEN", "WHAT HAPPENED", "WHY"], rows))
     if found.remedies:
-        parts.append("\n".join(["What would help:", *(f"  - {remedy}" for remedy in found.remedies)]))
+        parts.append("\n".join(["What would help:", *(f"  - {escape_line(remedy)}" for remedy in found.remedies)]))
     return "\n\n".join(parts)
 
 

@@ -7,6 +7,7 @@ from typing import Final
 import msgspec
 
 from pyswarm.proto.errors import SwarmError
+from pyswarm.proto.printable import escape_line, escape_message, escape_text
 from pyswarm.proto.v1 import build_pb2 as pb
 from pyswarm.proto.v1 import buildkit_pb2 as kit
 
@@ -35,7 +36,7 @@ class Steps:
         at = moment(news.at)
         if news.kind == _News.BEGUN and news.name:
             digest = hashlib.sha256(f"{self._build} {news.step}".encode()).hexdigest()
-            self._open[news.step] = kit.Step(id=f"sha256:{digest}", name=news.name, begun=at)
+            self._open[news.step] = kit.Step(id=f"sha256:{digest}", name=escape_line(news.name), begun=at)
             self._first = self._first or self._open[news.step].id
         if (step := self._open.get(news.step)) is None:
             return None
@@ -49,7 +50,7 @@ class Steps:
             del self._open[news.step]
             step.ended.CopyFrom(at)
             step.is_cached = news.kind == _News.CACHED
-            step.error = news.text if news.kind == _News.FAILED else ""
+            step.error = escape_message(news.text) if news.kind == _News.FAILED else ""
         return kit.Progress(steps=[step])
 
     def warned(self, text: str) -> kit.Progress:
@@ -82,4 +83,4 @@ def failure_of(error: SwarmError, name: str = "", text: bytes = b"") -> kit.Fail
         # Without the line and the caret under it.
         message = message[place.end() :].rsplit("\n", 2)[0]
     message = message[:_MESSAGE_CHARACTERS_MAX]
-    return kit.Failure(code=_UNKNOWN, message=f"{message}\n{error.remedy}".rstrip(), details=details)
+    return kit.Failure(code=_UNKNOWN, message=escape_text(f"{message}\n{error.remedy}".rstrip()), details=details)

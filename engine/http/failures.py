@@ -5,6 +5,7 @@ from typing import Final
 
 from pyswarm.proto import errors
 from pyswarm.proto.errors import SwarmError
+from pyswarm.proto.printable import escape_message
 
 
 class Refused(SwarmError):
@@ -43,12 +44,13 @@ def status_of(error: SwarmError, *, precondition: int = 409) -> int:
 
 
 def words_of(error: SwarmError) -> str:
+    """Return the message for a client. Docker's CLI prints it as it is, so control characters are escaped here."""
     message = error.message
     if isinstance(error, errors.OutOfSequence):
         message = "rpc error: code = Unknown desc = update out of sequence"
     # The runtime's own words begin in lower case.
     elif isinstance(error, errors.NotFound) and message.startswith(("no such container", "no such image")):
         message = "N" + message[1:]
-    if not error.remedy:
-        return message
-    return f"{message} {error.remedy}" if message.endswith((".", "?", "!")) else f"{message}. {error.remedy}"
+    if error.remedy:
+        message += f" {error.remedy}" if message.endswith((".", "?", "!")) else f". {error.remedy}"
+    return escape_message(message)

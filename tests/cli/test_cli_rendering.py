@@ -59,7 +59,9 @@ def test_the_head_of_a_template_of_ones_own_has_dockers_titles() -> None:
 
 
 def test_a_row_of_a_table_is_one_line_whatever_it_says() -> None:
-    assert render_table(["ERROR", "B"], [["no such\nfile\x1b[2J", "b"]]).splitlines()[1:] == ["no such file [2J   b"]
+    assert render_table(["ERROR", "B"], [["no such\nfile\x1b[2J", "b"]]).splitlines()[1:] == [
+        r"no such file\u001b[2J   b"
+    ]
 
 
 @given(st.lists(st.text(max_size=10)))

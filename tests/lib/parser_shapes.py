@@ -18,7 +18,7 @@ from lib.source import product_files, tree_of
 from pyswarm.cli.commands.shared import parse_filters
 from pyswarm.cli.flags import networks, since, values, words
 from pyswarm.engine.http.target import read_target
-from pyswarm.proto import backup_file, join_token, unlock_key
+from pyswarm.proto import backup_file, join_token, printable, unlock_key
 from pyswarm.proto.codec import (
     affinity,
     canary,
@@ -182,6 +182,9 @@ PARSERS: Final[Mapping[str, Parser]] = {
     "cli/flags/values.py:parse_scale": lambda text: values.parse_scale(text.split("\n")),
     "cli/flags/words.py:words_of": lambda text: words.words_of("--entrypoint", text),
     "proto/backup_file.py:parse_key": backup_file.parse_key,
+    "proto/printable.py:escape_line": printable.escape_line,
+    "proto/printable.py:escape_message": printable.escape_message,
+    "proto/printable.py:escape_text": printable.escape_text,
     "proto/join_token.py:parse_join_token": join_token.parse_join_token,
     "proto/unlock_key.py:parse_unlock_key": unlock_key.parse_unlock_key,
     "proto/codec/affinity.py:parse_affinity": affinity.parse_affinity.__wrapped__,

@@ -1,6 +1,5 @@
 """`pyswarm container events`: what happens to the containers of this node."""
 
-import json
 from collections.abc import Mapping, Sequence
 from functools import partial
 from typing import Any
@@ -10,13 +9,11 @@ import click
 from pyswarm.cli.client.containers import connect_containers
 from pyswarm.cli.client.event_following import follow_events
 from pyswarm.cli.client.run import run
-from pyswarm.cli.commands.shared import event_bounds_options, filter_option, format_option, parse_filters
+from pyswarm.cli.commands.shared import echo_event, event_bounds_options, filter_option, format_option, parse_filters
 from pyswarm.cli.flags.since import parse_since
 from pyswarm.cli.noun import Command
 from pyswarm.cli.settings import Settings, pass_settings
-from pyswarm.cli.view.facts import rfc3339
 from pyswarm.proto.clock import SYSTEM_CLOCK
-from pyswarm.proto.codec.template import render, unescape
 from pyswarm.proto.v1 import runtime_pb2 as pb
 
 _FILTERS = ("event", "container", "image", "label")
@@ -42,7 +39,7 @@ def events(settings: Settings, since: str, until: str, filters: Sequence[str], f
             ask = partial(client.events, until=ends)
             async for event in follow_events(lambda since: ask(since=since), since=begins, now=now):
                 if is_wanted(event, wanted):
-                    click.echo(event_text(event, format_))
+                    echo_event(_event_row(event), event.at, format_)
 
     run(tell())
 
@@ -64,9 +61,9 @@ def _matches(event: pb.ContainerEvent, key: str, value: str) -> bool:
     return name in event.attributes and (not equals or event.attributes[name] == content)
 
 
-def event_text(event: pb.ContainerEvent, format_: str) -> str:
-    """Return an event for people, or by Docker's field names."""
-    row: dict[str, Any] = {
+def _event_row(event: pb.ContainerEvent) -> dict[str, Any]:
+    """Return an event by Docker's field names."""
+    return {
         "Type": "container",
         "Action": event.action,
         "Actor": {"ID": event.id, "Attributes": dict(event.attributes)},
@@ -74,9 +71,3 @@ def event_text(event: pb.ContainerEvent, format_: str) -> str:
         "time": int(event.at),
         "timeNano": int(event.at * 1e9),
     }
-    if format_ == "json":
-        return json.dumps(row, ensure_ascii=False)
-    if format_:
-        return render(unescape(format_), row)
-    told = ", ".join(f"{key}={value}" for key, value in sorted(event.attributes.items()))
-    return f"{rfc3339(event.at)} container {event.action} {event.id} ({told})"

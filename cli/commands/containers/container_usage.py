@@ -10,8 +10,9 @@ import click
 
 from pyswarm.cli.client.containers import ContainersClient, connect_containers
 from pyswarm.cli.client.run import run
-from pyswarm.cli.commands.shared import format_option, no_trunc_option
+from pyswarm.cli.commands.shared import echo_list, format_option, no_trunc_option
 from pyswarm.cli.noun import Command
+from pyswarm.cli.output import write_raw
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.cli.view.container_stats import (
     PRESSURE_COLUMNS,
@@ -53,8 +54,9 @@ def stats(
     def show(
         before: Sequence[pb.ContainerStats], after: Sequence[pb.ContainerStats], called: Mapping[str, str]
     ) -> None:
-        text = render_list(stats_rows(before, after, called, no_trunc=no_trunc), columns, format_=format_)
-        click.echo(f"{_CLEAR if not no_stream and sys.stdout.isatty() else ''}{text}")
+        if not no_stream and sys.stdout.isatty():
+            write_raw(sys.stdout, _CLEAR)
+        echo_list(stats_rows(before, after, called, no_trunc=no_trunc), columns, format_=format_, quiet=False)
 
     async def watch() -> None:
         async with connect_containers(settings) as client:

@@ -8,6 +8,7 @@ from pyswarm.cli.client.terminal import caught_signals, resizes, standard_input
 from pyswarm.cli.commands.shared import say
 from pyswarm.proto.codec.detach_keys import DetachKeys
 from pyswarm.proto.errors import SwarmError, Unavailable
+from pyswarm.proto.printable import escape_message
 from pyswarm.proto.v1 import runtime_pb2 as pb
 
 _MOST_PIECES = 16
@@ -67,7 +68,7 @@ async def _hear(call: Call, inputs: asyncio.Queue[pb.ExecInput]) -> int:
         kind = output.WhichOneof("kind")
         if kind == "end":
             if output.end.error:
-                say(f"Error: {output.end.error}")
+                say(f"Error: {escape_message(output.end.error)}")
             return output.end.exit_code
         if kind in ("stdout", "stderr"):
             out = sys.stdout.buffer if kind == "stdout" else sys.stderr.buffer

@@ -3,6 +3,7 @@
 import asyncio
 import json
 import os
+import re
 import shutil
 import sys
 import tarfile
@@ -19,6 +20,7 @@ from pyswarm.cli.client.build import Offered, build_image
 from pyswarm.cli.client.run import run
 from pyswarm.cli.client.runtime import CHUNK_BYTES, connect_runtime
 from pyswarm.cli.flags import build as flags
+from pyswarm.cli.output import write_raw
 from pyswarm.cli.progress.build import BuildLines
 from pyswarm.cli.settings import Settings
 from pyswarm.cli.whole_file import written_whole
@@ -29,9 +31,11 @@ from pyswarm.proto.codec.dockerfile.lines import BYTES_MAX
 from pyswarm.proto.codec.units import parse_bytes
 from pyswarm.proto.codec.validate_surroundings import parse_ulimit
 from pyswarm.proto.errors import InvalidArgument
+from pyswarm.proto.printable import escape_line, escape_message
 from pyswarm.proto.v1 import build_pb2 as pb
 from pyswarm.proto.v1 import types_pb2 as types
 
+_COLOUR = re.compile(r"\x1b\[[0-9;]*+m")
 _FRAME_SECONDS = 0.1
 
 
@@ -195,20 +199,26 @@ class _Screen:
 
     def say(self, lines: Sequence[str]) -> None:
         if lines:
-            click.echo("\n".join(lines), err=True, color=True)
+            click.echo("\n".join(map(_plain_line, lines)), err=True)
 
     def draw(self, *, has_ended: bool = False) -> None:
         size = shutil.get_terminal_size() if not sys.stderr.isatty() else os.get_terminal_size(sys.stderr.fileno())
         columns, rows = size.columns or 80, size.lines or 24
         picture = self._lines.picture(SYSTEM_CLOCK.now(), columns=columns, rows=rows, has_ended=has_ended)
         up = f"\x1b[{self._drawn}A" if self._drawn else ""
-        click.echo(up + "".join(f"{line}\x1b[K\n" for line in picture) + "\x1b[J", err=True, nl=False, color=True)
+        lines = "".join(f"{escape_line(line)[: columns - 1]}\x1b[K\n" for line in picture)
+        write_raw(sys.stderr, f"{up}{lines}\x1b[J")
         self._drawn = len(picture)
 
     def end(self) -> None:
         if self.mode == "tty":
             self.draw(has_ended=True)
         self.say([*self._warnings, *self._lines.last_words()])
+
+
+def _plain_line(line: str) -> str:
+    """Drop the colours of a step's output, and put each state of a progress meter after the one before it."""
+    return escape_message(_COLOUR.sub("", line).rstrip("\r").replace("\r", " "))
 
 
 async def _build(

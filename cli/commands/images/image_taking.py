@@ -1,7 +1,6 @@
 """`container diff`, `commit` and `export`, and `image import`: between containers, tars and images."""
 
 import json
-import os
 import sys
 from collections.abc import AsyncIterator, Sequence
 from contextlib import ExitStack
@@ -18,6 +17,7 @@ from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.cli.whole_file import written_whole
 from pyswarm.proto.codec.docker.build import passed_on
 from pyswarm.proto.errors import InvalidArgument
+from pyswarm.proto.printable import escape_line
 from pyswarm.proto.rpc.client import open_unix_channel
 from pyswarm.proto.v1 import build_pb2 as pb
 from pyswarm.proto.v1 import build_pb2_grpc, local_pb2, local_pb2_grpc, runtime_pb2
@@ -48,7 +48,8 @@ def diff(settings: Settings, container: str) -> None:
             return await _builder(channel).ListChanges(runtime_pb2.ContainerId(id=found.id))
 
     for change in run(listed()).changes:
-        click.echo(os.fsencode("CAD"[change.kind]) + b" " + change.path)
+        path = change.path.decode(errors="surrogateescape")
+        click.echo(f"{'CAD'[change.kind]} {escape_line(path)}")
 
 
 @click.command(cls=Command, help="Make an image of a container as it is now, without what is mounted in it.")

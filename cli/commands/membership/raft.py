@@ -6,11 +6,10 @@ import click
 
 from pyswarm.cli.client.control import connect
 from pyswarm.cli.client.run import run
-from pyswarm.cli.commands.shared import format_option
+from pyswarm.cli.commands.shared import echo_template, format_option
 from pyswarm.cli.noun import Noun
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.cli.view.raft import raft_json, raft_text, why_no_quorum
-from pyswarm.proto.codec.template import render, unescape
 from pyswarm.proto.errors import Unavailable
 from pyswarm.proto.v1 import raft_pb2
 
@@ -32,7 +31,7 @@ def status(settings: Settings, format_: str) -> None:
     if format_ == "json":
         click.echo(json.dumps(found, ensure_ascii=False))
     elif format_:
-        click.echo(render(unescape(format_), found))
+        echo_template(format_, found)
     else:
         click.echo(raft_text(found))
     if (trouble := why_no_quorum(found)) is not None:

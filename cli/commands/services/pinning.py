@@ -25,6 +25,7 @@ from pyswarm.proto.codec.image_reference import is_pinned_from, parse_reference,
 from pyswarm.proto.errors import SwarmError, Unavailable
 from pyswarm.proto.image_offers import Resolved
 from pyswarm.proto.model.spec import ServiceSpec
+from pyswarm.proto.printable import escape_message
 
 ASK_SECONDS_MAX = 10.0
 """How long a registry may keep people waiting; nodes have more patience when they pull."""
@@ -91,7 +92,7 @@ def _choose(name: str, image: str, answer: str | SwarmError | None, kept: str | 
         return answer
     if answer is not None:
         so = "keeps the image that it has" if kept else "runs what each node gets for it"
-        say(f"Warning: cannot tell what {image} is now, so {name} {so}: {answer.message}")
+        say(f"Warning: cannot tell what {image} is now, so {name} {so}: {escape_message(answer.message)}")
     return kept or image
 
 

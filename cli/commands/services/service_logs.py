@@ -18,6 +18,7 @@ from pyswarm.proto.codec.docker.cluster.task_json import task_error
 from pyswarm.proto.codec.told_lines import pieces_of
 from pyswarm.proto.errors import InvalidArgument, NotFound, Unavailable
 from pyswarm.proto.model.states import TaskState
+from pyswarm.proto.printable import escape_line
 from pyswarm.proto.rpc.log_following import follow_logs
 from pyswarm.proto.rpc.log_order import in_time
 from pyswarm.proto.v1.logs_pb2 import LogOptions
@@ -93,7 +94,7 @@ async def _print(settings: Settings, name: str, style: LogStyle, options: LogOpt
         async for message in stream:
             if message.note:
                 notes.append(message.note)
-                say(message.note)
+                say(escape_line(message.note))
                 continue
             if message.task_id not in origins:
                 # A task that was made while we follow.
@@ -114,7 +115,7 @@ async def _print(settings: Settings, name: str, style: LogStyle, options: LogOpt
 def _tell_rejected(known: TaskList) -> None:
     """Say why tasks never ran: whoever looks for their logs will find none."""
     for why in dict.fromkeys(task_error(task) for task in known.tasks if task.state is TaskState.REJECTED):
-        say(f"nothing was written by tasks that were rejected: {why}")
+        say(f"nothing was written by tasks that were rejected: {escape_line(why)}")
 
 
 async def _find(client: ControlClient, name: str) -> tuple[list[str], list[str], TaskList]:

@@ -12,6 +12,7 @@ from pyswarm.proto.codec.docker.drivers import DRIVERS
 from pyswarm.proto.codec.docker.shown_ids import shown_id
 from pyswarm.proto.model.objects import Network, Node, Revision, Service, Task
 from pyswarm.proto.model.states import NodeState, PublishMode, TaskState, UpdateState
+from pyswarm.proto.printable import escape_line
 
 _NOT_IN_TEMPLATES: Final = ("RestartPolicy", "ContainerSpec.StopGracePeriod")
 _NOT_PUBLIC: Final = ("UpdateConfig", "RollbackConfig", *(f"TaskTemplate.{path}" for path in _NOT_IN_TEMPLATES))
@@ -29,6 +30,7 @@ def service_answer(
         found["PreviousSpec"] = docker_spec(service.previous_spec)
     if not found["Endpoint"]["Ports"]:
         del found["Endpoint"]["Ports"]
+    _escape_messages(found.get("UpdateStatus", {}))
     if _is_of_an_earlier_change(service):
         del found["UpdateStatus"]
     elif "UpdateStatus" in found and not service.update_status.started_at:
@@ -71,6 +73,7 @@ class TaskAnswers:
         service, revision = self.origin_of(task)
         found = task_json(task, revision, self._networks, spec=self._specs.get(task.revision_id, {}))
         status = found["Status"]
+        _escape_messages(status)
         if status.get("ContainerStatus", {}).get("ContainerID"):
             status["ContainerStatus"]["ContainerID"] = shown_id(status["ContainerStatus"]["ContainerID"])
         if task.is_live and task.state is TaskState.RUNNING and task.status.is_shut:
@@ -91,6 +94,7 @@ class TaskAnswers:
 def node_answer(node: Node, tls_info: Json) -> Json:
     found = without(node_json(node), ("Role", "Spec.DrainTimeout"))
     found["Description"]["TLSInfo"] = tls_info
+    _escape_messages(found["Status"])
     # An agent of the first release tells no data path, and has fewer drivers.
     if node.description.data_path is not None:
         plugins = [{"Type": kind, "Name": name} for kind, names in DRIVERS.items() for name in names]
@@ -99,3 +103,10 @@ def node_answer(node: Node, tls_info: Json) -> Json:
     if node.status.state is NodeState.DISCONNECTED:
         found["Status"]["State"] = "down"
     return found
+
+
+def _escape_messages(status: Json) -> None:
+    """Docker's CLI prints these fields as they are, and they may quote a container, a registry or a node."""
+    for key in ("Err", "Message"):
+        if status.get(key):
+            status[key] = escape_line(status[key])
