@@ -30,8 +30,10 @@ tests=(
   apt                 # tests of this script and of the Debian package
   crun                # peers of the runtime
   curl                # a client of Docker's API
+  dbus-daemon         # for firewalld
   docker.io           # Docker's client and daemon as peers
   e2fsprogs           # disks that run full
+  firewalld           # another firewall beside the node's rules, in namespaces only
   git                 # builds from repositories; released versions
   golang-github-containers-common # a distribution's seccomp profile
   iptables            # other firewalls beside the node's rules
@@ -47,6 +49,7 @@ tests=(
   strace              # the test that watches a member sync before it answers
   sudo                # the same machines, for a user who is not root
   systemd             # systemctl, for tests of units
+  ufw                 # another firewall beside the node's rules, in namespaces only
   user-mode-linux     # a kernel with cgroup v2
   xz-utils            # compressed archives
   zstd                # labs that releases stored

@@ -101,6 +101,26 @@ class NodeSettings:
             section="network",
         ),
     ]
+    allow_direct_routing: Annotated[
+        bool,
+        About(
+            checks.yes_or_no,
+            False,
+            "true or false",
+            "whether other machines may reach any port of a container by routing to its address through this node",
+            section="network",
+        ),
+    ]
+    ip_forward_no_drop: Annotated[
+        bool,
+        About(
+            checks.yes_or_no,
+            False,
+            "true or false",
+            "whether this node routes between its other interfaces even if it was pyswarm that enabled forwarding",
+            section="network",
+        ),
+    ]
     images_peers: Annotated[
         bool,
         About(
