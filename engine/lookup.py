@@ -1,16 +1,21 @@
-"""Which container a client means: one of its own or a task's, by its name, its id or the beginning of that.
+"""Which container a client means, by the rule of `proto/codec/name_resolution.py`.
 
-The runtime alone is asked, so that streams and files can be had while the worker is away.
+The worker is not asked, so that streams and files can be had while it is away.
 """
 
-from collections.abc import Sequence
 from contextlib import suppress
+from functools import partial
+from typing import TYPE_CHECKING
 
 from pyswarm.engine.node import Node
-from pyswarm.proto.codec.docker.container_state import TASK_LABEL, name_of
+from pyswarm.proto.codec.docker.container_state import TASK_LABEL
 from pyswarm.proto.codec.docker.shown_ids import shown_id
-from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, NotFound
+from pyswarm.proto.container_lookup import lookup_container
+from pyswarm.proto.errors import FailedPrecondition, NotFound
 from pyswarm.proto.v1 import runtime_pb2 as pb
+
+if TYPE_CHECKING:
+    from pyswarm.proto.task_lookup import TaskMatch
 
 
 def is_task(container: pb.Container) -> bool:
@@ -31,20 +36,20 @@ async def find_container(node: Node, name: str) -> pb.Container:
     if shown_id(name) == name:
         with suppress(NotFound):
             return await node.runtime.GetContainer(pb.ContainerId(id=name))
-    return meant_by(name, (await node.runtime.ListContainers(pb.ListContainersRequest())).containers)
-
-
-def meant_by(name: str, containers: Sequence[pb.Container]) -> pb.Container:
-    """A name goes before a beginning. A task's own id counts too: programs find themselves by their hostname."""
-    bare = name.removeprefix("/")
-    found = [each for each in containers if bare in (name_of(each), each.id)]
-    if name and not found:
-        found = [each for each in containers if each.id.startswith(name) or shown_id(each.id).startswith(name)]
-    if len(found) > 1:
-        raise InvalidArgument(f"Multiple IDs found with provided prefix: {name}", remedy="Write more of it.")
-    if not found:
+    containers = (await node.runtime.ListContainers(pb.ListContainersRequest())).containers
+    container = await lookup_container(name, containers, partial(_find_task, node))
+    if container is None:
         raise NotFound(f"No such container: {name}")
-    return found[0]
+    return container
+
+
+async def _find_task(node: Node, reference: str) -> "TaskMatch | None":
+    if node.record() is None:
+        return None
+    # Imported here so that an engine outside a cluster never loads the managers' messages.
+    from pyswarm.engine.routes.cluster.managers import find_cluster_task
+
+    return await find_cluster_task(node, reference)
 
 
 async def tell(node: Node, container: pb.Container, action: str, **attributes: str) -> None:

@@ -2,7 +2,7 @@
 
 from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
-from typing import IO, Any, cast
+from typing import IO, TYPE_CHECKING, Any, cast
 
 from pyswarm.cli.client.own import connect_own
 from pyswarm.cli.client.runtime import CALL_TIMEOUT_SECONDS, CHUNK_BYTES, RuntimeClient, runtime_channel
@@ -10,11 +10,19 @@ from pyswarm.cli.settings import Settings
 from pyswarm.cli.view.container_json import container_json
 from pyswarm.cli.view.containers import StoredContainer, published_at
 from pyswarm.proto.codec.docker.container_json import inspect_json
-from pyswarm.proto.codec.docker.container_state import Seen, name_of
-from pyswarm.proto.errors import InvalidArgument, NotFound
+from pyswarm.proto.codec.docker.container_state import Seen
+from pyswarm.proto.codec.name_resolution import (
+    named_candidate,
+    resolve,
+)
+from pyswarm.proto.container_lookup import lookup_container
+from pyswarm.proto.errors import NotFound
 from pyswarm.proto.rpc.patience import patiently
 from pyswarm.proto.v1 import local_pb2, runtime_pb2_grpc, types_pb2
 from pyswarm.proto.v1 import runtime_pb2 as pb
+
+if TYPE_CHECKING:
+    from pyswarm.proto.task_lookup import TaskMatch
 
 _STOP_TIMEOUT_SECONDS = 90.0
 """What stopping may take beyond the grace period."""
@@ -42,10 +50,18 @@ class ContainersClient:
         return [_container(message, records.get(message.id)) for message in answer.containers]
 
     async def get(self, name: str) -> pb.Container:
-        """Return the container with this id or name, or the only one whose id begins so."""
+        """Return the container that a name, slot, id or prefix means. Raises NotFound, InvalidArgument."""
         answer = await self._stub.ListContainers(pb.ListContainersRequest(), timeout=CALL_TIMEOUT_SECONDS)
-        by_id = {each.id: each for each in answer.containers}
-        return by_id[id_meant_by(name, {id: name_of(each) for id, each in by_id.items()})]
+        container = await lookup_container(name, answer.containers, self._find_task)
+        if container is None:
+            raise _no_such_container(name)
+        return container
+
+    async def _find_task(self, reference: str) -> "TaskMatch | None":
+        # Imported here because the managers' client is slow to load, and rarely needed.
+        from pyswarm.cli.client.task_lookup import find_task_from_any_node
+
+        return await find_task_from_any_node(self._settings, reference)
 
     async def written_bytes(self) -> Mapping[str, int]:
         """Return what each container takes up on the disk, by id: what it has written, and its log."""
@@ -219,14 +235,14 @@ async def connect_containers(settings: Settings) -> AsyncIterator[ContainersClie
 
 def id_meant_by(name: str, names: Mapping[str, str]) -> str:
     """Return which of the containers, whose `names` are given by id, is meant. Raises NotFound, InvalidArgument."""
-    if (named := next((id for id, called in names.items() if called == name), None)) is not None:
-        return named
-    found = [name] if name in names else [id for id in names if name and id.startswith(name)]
-    if len(found) == 1:
-        return found[0]
-    if found:
-        raise InvalidArgument(f"{len(found)} ids begin with {name}", remedy="Write more of it.")
-    raise NotFound(f"no such container: {name}", remedy="`pyswarm container ls -a` lists those on this node.")
+    match = resolve(name, [named_candidate(id, full_name) for id, full_name in names.items()])
+    if match is None:
+        raise _no_such_container(name)
+    return match.id
+
+
+def _no_such_container(name: str) -> NotFound:
+    return NotFound(f"no such container: {name}", remedy="`pyswarm container ls -a` lists those on this node.")
 
 
 def _container(message: pb.Container, own: local_pb2.OwnContainer | None = None) -> StoredContainer:

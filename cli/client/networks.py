@@ -1,7 +1,7 @@
 """The managers' networks as the commands see them. A worker asks the managers that it knows, with its certificate."""
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Mapping, Sequence
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, nullcontext
 from typing import Any
 
 from pyswarm.cli.client.control import CALL_TIMEOUT_SECONDS, ControlClient, connect
@@ -112,10 +112,20 @@ def is_in_a_cluster(settings: Settings) -> bool:
 @asynccontextmanager
 async def connect_networks(settings: Settings, *, from_any_node: bool = False) -> AsyncIterator[NetworksClient]:
     """Yield a client of the managers. Raises NotAManager on a worker, unless it may be asked `from_any_node`."""
-    addresses = _managers_of_a_worker(settings) if from_any_node else []
+    async with connect_worker_pool(settings) if from_any_node else nullcontext() as pool:
+        if pool is not None:
+            yield NetworksClient(pool.call)
+            return
+    async with connect(settings) as control:
+        yield NetworksClient.beside(control)
+
+
+@asynccontextmanager
+async def connect_worker_pool(settings: Settings) -> AsyncIterator[ManagerPool | None]:
+    """Yield a worker's connections to its managers, made with the node's certificate; None on any other node."""
+    addresses = _managers_of_a_worker(settings)
     if not addresses:
-        async with connect(settings) as control:
-            yield NetworksClient.beside(control)
+        yield None
         return
     try:
         credentials = channel_credentials(settings.paths.certificates)
@@ -123,7 +133,7 @@ async def connect_networks(settings: Settings, *, from_any_node: bool = False) -
         raise for_root_only(settings.paths.certificates) from error
     pool = ManagerPool(addresses, lambda: credentials)
     try:
-        yield NetworksClient(pool.call)
+        yield pool
     finally:
         await pool.close()
 

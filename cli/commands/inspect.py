@@ -10,19 +10,19 @@ from pyswarm.cli.client.control import connect
 from pyswarm.cli.client.networks import NetworksClient
 from pyswarm.cli.client.run import run
 from pyswarm.cli.client.runtime import connect_runtime
+from pyswarm.cli.client.task_lookup import one_task
 from pyswarm.cli.commands.networks.network_inspect import described_network, with_its_networks
 from pyswarm.cli.commands.shared import each_of, echo_each_failure, echo_objects, object_format_option
 from pyswarm.cli.noun import Command
-from pyswarm.cli.records import TaskList
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.cli.view.images import find_image, image_json
-from pyswarm.cli.view.tasks import task_name
 from pyswarm.cli.view.volumes import volume_json
 from pyswarm.proto.codec.docker.cluster.node_json import node_json
 from pyswarm.proto.codec.docker.cluster.payload_json import payload_json
 from pyswarm.proto.codec.docker.cluster.service_json import service_json
 from pyswarm.proto.codec.docker.cluster.task_json import task_json
-from pyswarm.proto.errors import InvalidReference, NotFound, SwarmError
+from pyswarm.proto.container_lookup import TaskNotHere
+from pyswarm.proto.errors import InvalidArgument, InvalidReference, NotFound, SwarmError
 
 Json = Mapping[str, Any]
 
@@ -53,16 +53,12 @@ async def _service(settings: Settings, name: str) -> Json:
 
 
 async def _task(settings: Settings, name: str) -> Json:
-    """A task goes by its id, the beginning of that, or its container's name, which ends with it."""
-    task_id = name.rpartition(".")[2]
     async with connect(settings) as client:
-        listed = await client.tasks(ids=[task_id]) if task_id else TaskList((), {}, {}, {})
-        found = [task for task in listed.tasks if name in (task_id, f"{task_name(task, listed)}.{task.id}")]
-        if len(found) != 1:
-            raise NotFound(f"no such task: {name}")
+        listed = await one_task(client, name)
+        task = listed.tasks[0]
         used = {use.network_id for each in listed.revisions.values() for use in each.task_template.networks}
-        revision = listed.revisions.get(found[0].revision_id)
-        return task_json(found[0], revision, await NetworksClient.beside(client).by_id(used))
+        revision = listed.revisions.get(task.revision_id)
+        return task_json(task, revision, await NetworksClient.beside(client).by_id(used))
 
 
 async def _node(settings: Settings, name: str) -> Json:
@@ -112,11 +108,19 @@ def inspect(settings: Settings, format_: str, kind: str | None, names: Sequence[
 async def _find(settings: Settings, name: str, kinds: Sequence[str]) -> Json:
     """Return the first of this name. Raises NotFound, or why some could not be looked through."""
     unseen: SwarmError | None = None
+    elsewhere: TaskNotHere | None = None
     for kind in kinds:
         try:
             return await _KINDS[kind](settings, name)
+        except TaskNotHere as error:
+            elsewhere = error
         except (NotFound, InvalidReference):
             continue
         except SwarmError as error:
-            unseen = error
-    raise unseen or NotFound(f"no such object: {name}", remedy="`pyswarm --help` names the kinds that can be listed.")
+            # An ambiguous name says more than a kind that cannot be looked through.
+            unseen = unseen if isinstance(unseen, InvalidArgument) else error
+    raise (
+        elsewhere
+        or unseen
+        or NotFound(f"no such object: {name}", remedy="`pyswarm --help` names the kinds that can be listed.")
+    )

@@ -18,6 +18,9 @@ from pyswarm.proto.codec.docker.container_state import UP, Seen
 from pyswarm.proto.codec.docker.failed_start import NOT_RUN, failed_start
 from pyswarm.proto.codec.kernel_lacks import warnings_of
 from pyswarm.proto.codec.messages import from_message, to_message
+from pyswarm.proto.codec.name_resolution import (
+    may_be_shown_id,
+)
 from pyswarm.proto.codec.signals import is_signal
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, NotFound
 from pyswarm.proto.model.confinement import Tuning
@@ -31,6 +34,7 @@ routes = Routes()
 
 _START_SECONDS: Final = 600.0
 """A volume may have to be mounted from a server that is slow."""
+_SHORT_ID_LENGTH: Final = 12
 _EMPTY_BODY_BYTES: Final = 7
 """Old clients send `{}` or `null` with a start."""
 
@@ -39,6 +43,9 @@ async def own_or_tasks(
     node: Node, name: str, own: Callable[[], Awaitable[T]], tasks: Callable[[pb.Container], Awaitable[T]]
 ) -> T:
     """Do the one for a container of one's own, which the worker finds without a list, or the other for a task's."""
+    if len(name) < _SHORT_ID_LENGTH and may_be_shown_id(name):
+        # The worker knows no tasks, so it would not notice that a short prefix also matches one.
+        await find_container(node, name)
     try:
         return await own()
     except NotFound:

@@ -5,6 +5,14 @@ from typing import TypeVar
 
 from pyswarm.manager.allocator.users import present_networks
 from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.proto.codec.docker.shown_ids import shown_id
+from pyswarm.proto.codec.name_resolution import (
+    id_in,
+    may_be_shown_id,
+    resolve,
+    service_in,
+    task_candidate,
+)
 from pyswarm.proto.entropy import ID_LENGTH
 from pyswarm.proto.errors import InvalidArgument, NotFound
 from pyswarm.proto.model.objects import Config, Network, Node, Secret, Service, Task
@@ -55,14 +63,35 @@ def find_nodes(seen: Snapshot, wanted: Sequence[str]) -> list[Node]:
 
 
 def find_tasks(seen: Snapshot, wanted: Sequence[str]) -> list[Task]:
-    """Return the tasks whose ids are, or begin with, any of `wanted`, by id.
+    """Return the tasks whose ids are, or begin with, any of `wanted`, by id. The ids that Docker's API shows for
+    their containers count too.
 
     A walk over all tasks when one of them is no whole id: nothing for the event loop.
     """
     found = {id: task for id in wanted if (task := seen.task(id)) is not None}
     if prefixes := tuple(id for id in wanted if id not in found and 0 < len(id) < ID_LENGTH):
         found |= {task.id: task for task in seen.tasks_unordered() if task.id.startswith(prefixes)}
+    if digests := tuple(id for id in wanted if id not in found and may_be_shown_id(id)):
+        found |= {task.id: task for task in seen.tasks_unordered() if shown_id(task.id).startswith(digests)}
     return [found[id] for id in sorted(found)]
+
+
+def resolve_task(snapshot: Snapshot, reference: str) -> Task | None:
+    """Return the task that a name, slot, id or prefix means. Raises InvalidArgument when it is ambiguous."""
+    service_name = service_in(reference)
+    service = snapshot.service(service_name) or snapshot.service_by_name(service_name)
+    tasks = snapshot.tasks_of_service(service.id) if service else find_tasks(snapshot, [id_in(reference)])
+    candidates = [
+        task_candidate(
+            task,
+            snapshot.service(task.service_id),
+            snapshot.node(task.node_id),
+            former_name=revision.service_name if (revision := snapshot.revision_of(task)) else "",
+        )
+        for task in tasks
+    ]
+    match = resolve(reference, candidates)
+    return snapshot.task(match.id) if match else None
 
 
 def one_secret(seen: Snapshot, wanted: str) -> Secret:

@@ -258,7 +258,7 @@ def test_the_beginning_of_an_id_is_enough_when_it_is_the_only_one(pyswarm: Any, 
     assert json.loads(pyswarm.ok("container", "inspect", "abcd"))[0]["Config"]["Image"] == "web:1"
     assert pyswarm.ok("container", "inspect", "-f", "{{.Config.Image}}", "abcd") == "web:1\n"
     said = pyswarm.run("container", "inspect", "abc")
-    assert (said.status, "2 ids" in said.err) == (1, True)
+    assert (said.status, "Give one of: abcdefghijklmnopqrstuvwxy, abcold." in said.err) == (1, True)
     said = pyswarm.run("container", "inspect", "none")
     assert (said.status, said.out.strip(), "no such container: none" in said.err) == (1, "[]", True)
 

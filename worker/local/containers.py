@@ -30,6 +30,7 @@ from pyswarm.worker.local.journal import Kept
 from pyswarm.worker.local.life import Phase
 from pyswarm.worker.local.names import checked_name, made_up_name
 from pyswarm.worker.local.networks.own_networks import OwnNetworks
+from pyswarm.worker.local.shared_containers import resolve_shared, shares_anything
 from pyswarm.worker.local.table import Entry, Table, not_found
 from pyswarm.worker.runtime.client import CREATE_SECONDS, RuntimeClient
 
@@ -52,9 +53,13 @@ class Containers:
         name = asked.name and checked_name(asked.name)
         _validate(asked)
         await _check_sources(asked)
-        spec = config.with_ids(await self._networks.check(asked), self._id_of_other)
-        container_id, owner = self._entropy.bytes(32).hex(), config.network_owner(spec)
-        of_owner = self._table.find(owner).kept.hostname if owner else ""
+        spec, of_owner = await self._networks.check(asked), ""
+        if shares_anything(spec):
+            listed = await self._runtime.stub.ListContainers(
+                pb.ListContainersRequest(), timeout=CREATE_SECONDS, wait_for_ready=True
+            )
+            spec, of_owner = resolve_shared(spec, listed.containers)
+        container_id = self._entropy.bytes(32).hex()
         hostname = config.hostname_of(container_id, spec, of_node=socket.gethostname(), of_owner=of_owner)
         spec = replace(spec, name=name or made_up_name(container_id, self._table.by_name))
         request = pb.CreateContainerRequest(id=container_id, config=config.runtime_config(spec, hostname))
@@ -77,13 +82,6 @@ class Containers:
                 raise
             entry.seen, entry.is_created = seen_in(made), True
         return entry
-
-    def _id_of_other(self, container: str) -> str:
-        try:
-            return self._table.find(container).id
-        except NotFound as error:
-            # Whatever a create does not find, `docker run` takes for the image, and pulls that.
-            raise InvalidArgument(error.message, remedy=error.remedy) from error
 
     async def start(self, entry: Entry) -> bool:
         async with self._turn(entry):

@@ -6,7 +6,11 @@ from dataclasses import dataclass, field
 
 from msgspec.structs import replace
 
-from pyswarm.proto.errors import MAKE_ROOM, AlreadyExists, InvalidArgument, NotFound, ResourceExhausted
+from pyswarm.proto.codec.name_resolution import (
+    Candidate,
+    resolve,
+)
+from pyswarm.proto.errors import MAKE_ROOM, AlreadyExists, NotFound, ResourceExhausted
 from pyswarm.proto.log import get_logger
 from pyswarm.proto.model.own_containers import OwnSpec
 from pyswarm.worker.local.journal import Journal, Kept
@@ -72,13 +76,9 @@ class Table:
     def find(self, container: str) -> Entry:
         """Return the container with this id, else with this name, else the one whose id begins so."""
         entry = self.by_id.get(container) or self.by_name.get(container.removeprefix("/"))
-        if entry is None and container:
-            found = [each for id, each in self.by_id.items() if id.startswith(container)]
-            if len(found) > 1:
-                raise InvalidArgument(
-                    f"Multiple IDs found with provided prefix: {container}", remedy="Give more of the id."
-                )
-            entry = found[0] if found else None
+        if entry is None:
+            match = resolve(container, [Candidate(id, each.spec.name) for id, each in self.by_id.items()])
+            entry = self.by_id[match.id] if match else None
         if entry is None or not entry.is_created:
             raise not_found(container)
         return entry

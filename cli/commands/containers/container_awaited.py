@@ -1,12 +1,19 @@
 """Find a container that may still be to come: its task is on this node, which pulls its image or starts it."""
 
 import asyncio
+from collections.abc import Mapping
 from typing import NamedTuple
 
-from pyswarm.cli.client.containers import ContainersClient, id_meant_by
+from pyswarm.cli.client.containers import ContainersClient
 from pyswarm.cli.commands.shared import say
 from pyswarm.cli.settings import Settings
 from pyswarm.proto.accepted_tasks import AcceptedTask, read_accepted_tasks
+from pyswarm.proto.codec.docker.container_state import Seen
+from pyswarm.proto.codec.name_resolution import (
+    resolve,
+    task_candidate,
+)
+from pyswarm.proto.container_lookup import TaskNotHere
 from pyswarm.proto.errors import FailedPrecondition, NotFound, SwarmError, Unavailable
 
 WAITING_SECONDS_MAX = 600.0
@@ -27,19 +34,27 @@ async def find_when_started(settings: Settings, client: ContainersClient, name: 
     Raises NotFound at once for a name that is nobody's, FailedPrecondition when the task ends without having started,
     Unavailable when it takes too long.
     """
-    there = {container.id: container for container in await client.containers()}
-    names = {id: container.name for id, container in there.items()}
     try:
-        found = id_meant_by(name, names)
-        if there[found].state != "created" or there[found].is_own:
-            return Found(found, was_awaited=there[found].state == "created")
-    except NotFound:
-        found = ""
-    tasks = read_accepted_tasks(settings.paths)
-    found = found or id_meant_by(name, {id: accepted.name for id, accepted in tasks.items()})
-    if found in tasks:
-        await _until_started(settings, client, tasks[found])
-    return Found(found, was_awaited=True)
+        container = await client.get(name)
+    except NotFound as error:
+        tasks = read_accepted_tasks(settings.paths)
+        task_id = error.task_id if isinstance(error, TaskNotHere) else _accepted_id(name, tasks)
+        if task_id not in tasks:
+            raise
+    else:
+        is_created = Seen(container).state == "created"
+        if not is_created or container.config.restartable:
+            return Found(container.id, was_awaited=is_created)
+        task_id, tasks = container.id, read_accepted_tasks(settings.paths)
+    if task_id in tasks:
+        await _until_started(settings, client, tasks[task_id])
+    return Found(task_id, was_awaited=True)
+
+
+def _accepted_id(name: str, tasks: Mapping[str, AcceptedTask]) -> str:
+    candidates = [task_candidate(each.task, None, None, former_name=each.service_name) for each in tasks.values()]
+    match = resolve(name, candidates)
+    return match.id if match else ""
 
 
 async def _until_started(settings: Settings, client: ContainersClient, first: AcceptedTask) -> None:

@@ -30,7 +30,7 @@ _OF_TASKS: Final = {"NanoCpus", "Memory", "PidsLimit"}
 @pass_settings
 def restart(settings: Settings, seconds: int | None, signal: str, names: Sequence[str]) -> None:
     async def restart_and_tell(name: str) -> None:
-        container_id = await _own_id(settings, name, "`pyswarm service update --force SERVICE`")
+        container_id = await standalone_id(settings, name, "`pyswarm service update --force SERVICE`")
         async with connect_own(settings) as own:
             await own.restart(container_id, seconds, signal)
         click.echo(name)
@@ -44,7 +44,7 @@ def restart(settings: Settings, seconds: int | None, signal: str, names: Sequenc
 @pass_settings
 def rename(settings: Settings, name: str, new_name: str) -> None:
     async def rename_it() -> None:
-        container_id = await _own_id(settings, name, "a service of another name")
+        container_id = await standalone_id(settings, name, "a service of another name")
         async with connect_own(settings) as own:
             await own.rename(container_id, new_name)
 
@@ -111,7 +111,8 @@ def update(settings: Settings, /, names: Sequence[str], **flags: Any) -> None:
     echo_each_failure(run(failures_of(names, update_and_tell)))
 
 
-async def _own_id(settings: Settings, name: str, instead: str) -> str:
+async def standalone_id(settings: Settings, name: str, instead: str) -> str:
+    """Return the id of a standalone container. Raises FailedPrecondition for a task's: `instead` says what to use."""
     async with connect_containers(settings) as client:
         found = await client.get(name)
     if not found.config.restartable:

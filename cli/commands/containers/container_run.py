@@ -14,7 +14,9 @@ from pyswarm.cli.client.own import OwnClient, connect_own
 from pyswarm.cli.client.run import run
 from pyswarm.cli.client.runtime import RuntimeClient, connect_runtime
 from pyswarm.cli.client.terminal import raw_terminal, terminal_size
+from pyswarm.cli.client.worker import have_served
 from pyswarm.cli.commands.containers.container_attach import PROXIED
+from pyswarm.cli.commands.containers.container_own import standalone_id
 from pyswarm.cli.commands.containers.conversation import converse
 from pyswarm.cli.commands.shared import echo_each_failure, failures_of, say, text_of, warn_of
 from pyswarm.cli.failure import explain
@@ -89,7 +91,7 @@ def start(settings: Settings, attach: bool, interactive: bool, detach_keys: str,
     if not (attach or interactive):
 
         async def start_and_tell(name: str) -> None:
-            await _start(settings, name)
+            await _start(settings, await _id_to_start(settings, name))
             click.echo(name)
 
         echo_each_failure(run(failures_of(names, start_and_tell)))
@@ -97,7 +99,8 @@ def start(settings: Settings, attach: bool, interactive: bool, detach_keys: str,
     if len(names) > 1:
         raise InvalidArgument("you cannot start and attach multiple containers at once", remedy="Name one.")
     streams = STREAMS if interactive else STREAMS[1:]
-    return _start_attached(settings, names[0], streams, keys=parse_keys(detach_keys), sig_proxy=True)
+    container_id = run(_id_to_start(settings, names[0]))
+    return _start_attached(settings, container_id, streams, keys=parse_keys(detach_keys), sig_proxy=True)
 
 
 def _spec_of(flags: Flags, image: str, command: Sequence[str]) -> OwnSpec:
@@ -172,6 +175,11 @@ def _id_file(name: str | None) -> Iterator[Callable[[str], object]]:
 
 
 # -- starting it
+
+
+async def _id_to_start(settings: Settings, name: str) -> str:
+    await have_served(settings, settings.paths.runtime_socket)
+    return await standalone_id(settings, name, "`pyswarm service update --force SERVICE`")
 
 
 async def _start(settings: Settings, name: str) -> None:

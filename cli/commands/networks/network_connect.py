@@ -17,6 +17,10 @@ from pyswarm.cli.flags.unsupported import refused_option
 from pyswarm.cli.noun import Command
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.proto.codec.docker.networks import PREDEFINED
+from pyswarm.proto.codec.name_resolution import (
+    named_candidate,
+    resolve,
+)
 from pyswarm.proto.codec.subnet_text import parse_address
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, NotFound, Unavailable
 from pyswarm.proto.model.objects import Network
@@ -86,7 +90,9 @@ def disconnect(settings: Settings, force: bool, name: str, container: str) -> No
         async with connect_networks(settings, from_any_node=True) as client:
             network, view = await client.network(name, with_view=True)
             wanted = container if found is None else found.id
-            endpoint = next((each for each in view.endpoints if wanted in (each.container_id, each.name)), None)
+            endpoints = {each.container_id: each for each in view.endpoints}
+            match = resolve(wanted, [named_candidate(id, each.name) for id, each in endpoints.items()])
+            endpoint = endpoints[match.id] if match else None
             await client.disconnect(network.id, wanted if endpoint is None else endpoint.container_id)
         if found is not None and endpoint is not None:
             await until_link(found, endpoint.address, is_there=False)

@@ -7,6 +7,7 @@ import click
 
 from pyswarm.cli.client.control import ControlClient, connect
 from pyswarm.cli.client.run import run
+from pyswarm.cli.client.task_lookup import one_task
 from pyswarm.cli.commands.shared import details_option, no_trunc_option, say
 from pyswarm.cli.flags.since import parse_since
 from pyswarm.cli.noun import Command
@@ -123,8 +124,9 @@ async def _find(client: ControlClient, name: str) -> tuple[list[str], list[str],
     try:
         service = await client.service(name)
     except NotFound:
-        listed = await client.tasks(ids=[name])
-        if len(listed.tasks) != 1:
+        try:
+            listed = await one_task(client, name)
+        except NotFound:
             raise NotFound(
                 f"no such service or task: {name}", remedy="`pyswarm service ls` and `service ps` list what there is."
             ) from None

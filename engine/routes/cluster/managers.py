@@ -5,6 +5,7 @@ A manager's engine asks its own manager. A worker's asks any of them with the no
 
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, contextmanager
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final, cast
 
 from pyswarm.engine.http.failures import Refused
@@ -21,6 +22,7 @@ from pyswarm.proto.errors import (
     ResourceExhausted,
     Unreachable,
 )
+from pyswarm.proto.task_lookup import TaskMatch, find_task
 from pyswarm.proto.v1 import control_pb2 as pb
 from pyswarm.proto.v1.control_pb2_grpc import DiscoveryStub
 
@@ -63,6 +65,11 @@ async def list_tasks(node: Node, asked: pb.ListTasksRequest) -> pb.ListTasksResp
 async def list_nodes(node: Node, *ids: str) -> pb.ListNodesResponse:
     with called("node", *ids):
         return cast(pb.ListNodesResponse, await _read(node, "ListNodes", pb.ListNodesRequest(ids=ids)))
+
+
+async def find_cluster_task(node: Node, reference: str, *, docker_slots: bool = False) -> TaskMatch | None:
+    read_tasks, read_nodes = partial(_read, node, "ListTasks"), partial(_read, node, "ListNodes")
+    return await find_task(reference, read_tasks, read_nodes, docker_slots=docker_slots)
 
 
 async def _read(node: Node, method: str, asked: object) -> Any:

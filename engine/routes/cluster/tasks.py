@@ -10,12 +10,12 @@ from pyswarm.engine.http.answers import JSON, Answer, Streamed, json_answer
 from pyswarm.engine.http.request import Request
 from pyswarm.engine.http.router import Routes
 from pyswarm.engine.node import Node
-from pyswarm.engine.routes.cluster.managers import is_told_all, list_nodes, list_services, list_tasks
+from pyswarm.engine.routes.cluster.managers import find_cluster_task, is_told_all, list_nodes, list_services, list_tasks
 from pyswarm.proto.codec.docker.cluster.answers import TaskAnswers
 from pyswarm.proto.codec.docker.cluster.selection import TASK_FILTERS, check_words, is_task_kept, stack_in
 from pyswarm.proto.codec.docker.filters import Filters
 from pyswarm.proto.codec.messages import from_message
-from pyswarm.proto.errors import InvalidArgument, NotFound
+from pyswarm.proto.errors import NotFound
 from pyswarm.proto.model.objects import Network, Revision, Service, Task
 from pyswarm.proto.v1 import control_pb2 as pb
 
@@ -69,12 +69,11 @@ async def inspect(request: Request) -> Answer:
 
 
 async def one_task(node: Node, name: str) -> pb.ListTasksResponse:
-    """Return the list of the task with this id, beginning of an id, or name: `SERVICE.SLOT.ID`."""
-    listed = await list_tasks(node, pb.ListTasksRequest(ids=[name.rpartition(".")[2] or name]))
-    if not listed.tasks:
+    """Return a list of the one task that a name, slot, id or prefix means. Raises NotFound, InvalidArgument."""
+    match = await find_cluster_task(node, name, docker_slots=True)
+    listed = await list_tasks(node, pb.ListTasksRequest(ids=[match.task.id])) if match else None
+    if listed is None or not listed.tasks:
         raise NotFound(f"task {name} not found")
-    if len(listed.tasks) > 1:
-        raise InvalidArgument(f"task {name} is ambiguous ({len(listed.tasks)} matches found)", remedy="Give all of it.")
     return listed
 
 
