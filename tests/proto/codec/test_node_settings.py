@@ -25,6 +25,8 @@ native-executor = false
 [network]
 subnet = "10.230.0.0/16"
 mesh-mark-bit = 20
+allow-direct-routing = true
+ip-forward-no-drop = true
 [images]
 peers = false
 upload-mbit = 100
