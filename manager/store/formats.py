@@ -68,6 +68,7 @@ SINCE: Final[Mapping[str, int]] = {
     "Mount.exclusive": 3,
     "NodeDescription.allocatable": 3,
     "NodeDescription.features": 3,
+    "NodeDescription.instance_id": 3,
     "NodeStatus.conditions": 3,
     "TaskStatus.node_condition": 3,
 }

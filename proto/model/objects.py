@@ -235,6 +235,8 @@ class NodeDescription(Struct, frozen=True, omit_defaults=True, gc=False):
     """The part of `resources` that tasks may reserve; None if the agent holds nothing back for the system."""
     features: tuple[str, ...] = ()
     """What the agent can do that older agents cannot."""
+    instance_id: str = ""
+    """Random, and the same until the machine reboots: distinguishes a node from a machine with a copy of its disk."""
 
 
 class NodeStatus(Struct, frozen=True, omit_defaults=True, gc=False):
