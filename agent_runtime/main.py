@@ -42,6 +42,7 @@ from pyswarm.proto.entropy import SYSTEM_ENTROPY
 from pyswarm.proto.errors import FailedPrecondition, SwarmError
 from pyswarm.proto.free_memory import give_back_at_rest
 from pyswarm.proto.log import get_logger
+from pyswarm.proto.loop_heartbeat import start_heartbeat
 from pyswarm.proto.paths import NodePaths
 from pyswarm.proto.rpc.server import serve_unix
 from pyswarm.proto.settings_file import begin_with_settings
@@ -99,6 +100,7 @@ def run(work: Coroutine[Any, Any, None]) -> None:
 
 async def serve(paths: NodePaths, config: NodeSettings, open_images: Callable[[], ImageStore]) -> None:
     """Serve until SIGTERM or SIGINT. Raises FailedPrecondition when another daemon serves this root."""
+    start_heartbeat()
     stopping = asyncio.Event()
     loop = asyncio.get_running_loop()
     for number in (signal.SIGTERM, signal.SIGINT):

@@ -33,6 +33,7 @@ from pyswarm.proto import engine_sockets
 from pyswarm.proto import log as logging
 from pyswarm.proto.engine_sockets import DOOR, EngineSettings, Sockets
 from pyswarm.proto.free_memory import give_back_at_rest
+from pyswarm.proto.loop_heartbeat import start_heartbeat
 from pyswarm.proto.paths import NodePaths
 from pyswarm.proto.rpc.event_loop import GrpcSelectorLoop
 from pyswarm.proto.timeouts import repair_timeouts
@@ -46,6 +47,7 @@ async def serve(
     paths: NodePaths, sockets: Sockets, settings: EngineSettings, idle_seconds: float = IDLE_SECONDS
 ) -> None:
     """Run until SIGTERM or SIGINT, or until nobody needs it."""
+    start_heartbeat()
     loop = asyncio.get_running_loop()
     told = asyncio.Event()
     for number in (signal.SIGTERM, signal.SIGINT):

@@ -27,6 +27,7 @@ from pyswarm.manager.memory import use_huge_pages
 from pyswarm.manager.store.collector import set_up_collector
 from pyswarm.proto import log as logging
 from pyswarm.proto.errors import Locked, SwarmError
+from pyswarm.proto.loop_heartbeat import start_heartbeat
 from pyswarm.proto.paths import NodePaths
 from pyswarm.proto.rpc import core_log
 from pyswarm.proto.rpc.fast_loop import GrpcUvloop
@@ -100,6 +101,7 @@ def _end_process(died: threading.ExceptHookArgs) -> None:
 
 
 async def _until_told(daemon: "ManagerDaemon") -> None:
+    start_heartbeat()
     told = asyncio.Event()
     for number in (signal.SIGTERM, signal.SIGINT):
         asyncio.get_running_loop().add_signal_handler(number, told.set)

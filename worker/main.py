@@ -21,6 +21,7 @@ from pyswarm.proto import log as logging
 from pyswarm.proto.codec.node_settings.record import NodeSettings
 from pyswarm.proto.errors import SwarmError
 from pyswarm.proto.free_memory import give_back_at_rest
+from pyswarm.proto.loop_heartbeat import start_heartbeat
 from pyswarm.proto.node_record import NodeRecord, read_node_record
 from pyswarm.proto.paths import NodePaths
 from pyswarm.proto.rpc.fast_loop import GrpcUvloop
@@ -130,6 +131,7 @@ class WorkerDaemon:
 
 
 async def _run(paths: NodePaths, settings: NodeSettings) -> None:
+    start_heartbeat()
     runtime = RuntimeClient(paths.runtime_socket)
     try:
         await WorkerDaemon(paths, settings, runtime).run()

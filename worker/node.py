@@ -25,12 +25,15 @@ from pyswarm.proto.errors import FailedPrecondition, SwarmError
 from pyswarm.proto.interpreter import must_be_fit_for_a_node
 from pyswarm.proto.paths import NodePaths
 from pyswarm.proto.timeouts import repair_timeouts
+from pyswarm.worker.supervisor.engine_daemon import EngineDaemon
 from pyswarm.worker.supervisor.log_files import keep_logs_small
 from pyswarm.worker.supervisor.membership import Membership
 from pyswarm.worker.supervisor.server import SupervisorServer
 from pyswarm.worker.supervisor.systemd import Systemd
 
 log = logging.get_logger(__name__)
+
+SOCKET_CHECK_SECONDS = 5.0
 
 
 async def supervise(paths: NodePaths) -> None:
@@ -49,15 +52,28 @@ async def supervise(paths: NodePaths) -> None:
         async with asyncio.TaskGroup() as group:
             alive = group.create_task(systemd.keep_alive(), name="watchdog")
             logs = group.create_task(keep_logs_small(paths.logs), name="logs")
+            checks = group.create_task(membership.daemons.watchdog.run(), name="liveness")
+            sockets = group.create_task(_restore_sockets(server, membership.daemons.engine), name="sockets")
             group.create_task(membership.daemons.engine.look(), name="engine")
             await told.wait()
             systemd.tell("STOPPING=1")
-            alive.cancel()
-            logs.cancel()
+            for task in (alive, logs, checks, sockets):
+                task.cancel()
     finally:
         await server.close()
         await membership.daemons.stop()
     log.info("stopped")
+
+
+async def _restore_sockets(server: SupervisorServer, engine: EngineDaemon) -> None:
+    """Recreate the socket files that pyswarmd itself holds when somebody deletes them. Runs until cancelled."""
+    while True:
+        await asyncio.sleep(SOCKET_CHECK_SECONDS)
+        try:
+            await server.restore_socket()
+        except OSError as error:
+            log.error("failed to recreate pyswarmd's socket", reason=error)
+        await engine.restore_sockets()
 
 
 def _only_one(paths: NodePaths) -> None:

@@ -18,6 +18,7 @@ import socket
 from pathlib import Path
 
 from pyswarm.proto import log as logging
+from pyswarm.proto.loop_heartbeat import start_heartbeat
 from pyswarm.proto.paths import NodePaths
 from pyswarm.proto.timeouts import repair_timeouts
 from pyswarm.worker.names.server import NameServer
@@ -30,6 +31,7 @@ RESOLVER_FILE = Path("/etc/resolv.conf")
 
 async def serve(paths: NodePaths, sockets: NamesSockets) -> None:
     """Run until SIGTERM or SIGINT."""
+    start_heartbeat()
     loop = asyncio.get_running_loop()
     told = asyncio.Event()
     for number in (signal.SIGTERM, signal.SIGINT):

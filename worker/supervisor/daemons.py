@@ -19,6 +19,7 @@ from select import PIPE_BUF
 from pyswarm.proto.log import get_logger
 from pyswarm.proto.paths import NodePaths
 from pyswarm.proto.unlock_key import LOCKED_EXIT_STATUS
+from pyswarm.worker.supervisor.process_samples import thaw
 from pyswarm.worker.supervisor.processes import Process
 
 log = get_logger(__name__)
@@ -32,6 +33,9 @@ ENDS_AT_ONCE = 3
 """A daemon that has ended so often, each time within `STEADY_SECONDS`, will not come up by waiting."""
 
 STOP_SECONDS = 10.0
+
+KILL_SECONDS = 5.0
+"""A process that outlives SIGKILL by this long is in uninterruptible sleep."""
 
 _IS_LOGGED = re.compile(r"\d{4}-\d\d-\d\dT").match
 """A line of the daemon's log, not of what it says last."""
@@ -73,12 +77,26 @@ class Daemon:
         """Set when it ends as soon as it is started. It is started again all the same."""
         self.has_ended = asyncio.Event()
         """Set when its process has ended by itself, until there is the next."""
+        self.is_adopted = False
+        """Whether its process was started by an earlier pyswarmd."""
+        self._unkillable: Process | None = None
+        self._exit_wait: asyncio.Timeout | None = None
+        self._spawn_error = ""
         self._paths = paths
         self._keeper: asyncio.Task[None] | None = None
 
     @property
     def is_kept(self) -> bool:
         return self._keeper is not None
+
+    @property
+    def unkillable(self) -> Process | None:
+        """An earlier process that is stuck in the kernel with SIGKILL pending. It may still hold locks and ports."""
+        if self._unkillable is not None:
+            self._unkillable.reap()
+            if self._unkillable.is_replaced:
+                self._unkillable = None
+        return self._unkillable
 
     @property
     def pid_file(self) -> Path:
@@ -102,16 +120,36 @@ class Daemon:
         process = self.process or self._found()
         if process is None:
             return
-        process.signal(number)
-        try:
-            async with asyncio.timeout(seconds):
-                await process.ended()
-        except TimeoutError:
-            log.warning("daemon did not stop in time", daemon=self.name, pid=process.pid)
-            process.signal(signal.SIGKILL)
-            await process.ended()
+        await self.terminate(process, number, seconds=seconds)
+        process.reap()
         self.process = None
         self.pid_file.unlink(missing_ok=True)
+
+    async def terminate(
+        self, process: Process, number: signal.Signals = signal.SIGTERM, *, seconds: float = STOP_SECONDS
+    ) -> None:
+        """End one of its processes: `number` first, SIGKILL after `seconds`. A kept daemon is then started again."""
+        process.signal(number)
+        process.signal(signal.SIGCONT)  # a stopped process handles no signal
+        if not await process.exits_within(seconds):
+            log.warning("daemon did not stop in time", daemon=self.name, pid=process.pid)
+            await self.kill(process)
+
+    async def kill(self, process: Process) -> None:
+        """Kill one of its processes, and stop waiting for it if it cannot be killed."""
+        process.signal(signal.SIGKILL)
+        try:
+            thaw(process.pid)  # with cgroup v1, SIGKILL has no effect on a frozen process
+        except OSError as error:
+            log.warning("failed to thaw a frozen daemon", daemon=self.name, pid=process.pid, reason=error)
+        if await process.exits_within(KILL_SECONDS):
+            return
+        log.error("daemon cannot be killed: it is blocked in the kernel", daemon=self.name, pid=process.pid)
+        # Only one is abandoned at a time: its successors may well get stuck in the same place.
+        if self.unkillable is None:
+            self._unkillable = process
+            if self._exit_wait is not None and self.process == process:
+                self._exit_wait.reschedule(0)
 
     def tell(self, number: signal.Signals) -> None:
         """Send its process a signal, also one that is about to be adopted."""
@@ -143,6 +181,10 @@ class Daemon:
             said = [] if _IS_LOGGED(line) else [line, *said]
         return ""
 
+    def last_error(self) -> str:
+        """Return, on one line, why the daemon could not start: its own message, or else the end of its log."""
+        return " ".join((self._spawn_error or self.last_words() or self.log_tail(1) or "it logged no error").split())
+
     async def _keep(self) -> None:
         pause = PAUSE_FIRST_SECONDS
         ended_at_once = 0
@@ -151,9 +193,10 @@ class Daemon:
             started = loop.time()
             try:
                 status = await self._live()
+                self._spawn_error = ""
             except OSError as error:
                 log.error("daemon cannot be started", daemon=self.name, reason=error)
-                status = None
+                status, self._spawn_error = None, str(error)
             self.process = None
             self.has_ended.set()
             if status == LOCKED_EXIT_STATUS:
@@ -184,18 +227,30 @@ class Daemon:
         """Adopt the daemon's process, else start one, and return its status when it has ended."""
         self.has_ended.clear()
         self.process = self._found()
+        self.is_adopted = self.process is not None
         if self.process is not None:
             log.info("daemon adopted", daemon=self.name, pid=self.process.pid)
         else:
             self.process = self._spawn()
-        return await self.process.ended()
+        return await self._exit_status(self.process)
+
+    async def _exit_status(self, process: Process) -> int | None:
+        """Wait until the process has ended, or `kill` has abandoned it."""
+        try:
+            async with asyncio.timeout(None) as self._exit_wait:
+                return await process.ended()
+        except TimeoutError:
+            self.pid_file.unlink(missing_ok=True)
+            return -signal.SIGKILL
+        finally:
+            self._exit_wait = None
 
     def _found(self) -> Process | None:
         """Return the daemon's process if it runs; a pyswarmd that was killed may not have written down its last one."""
         named = Process.read(self.pid_file)
         if named is not None:
             return named
-        unnamed = Process.with_arguments(self._arguments, [*self._arguments, KEYS_FOLLOW])
+        unnamed = Process.with_arguments(self._arguments, [*self._arguments, KEYS_FOLLOW], besides=self.unkillable)
         if unnamed is not None:
             unnamed.write(self.pid_file)
         return unnamed

@@ -61,6 +61,20 @@ class EngineDaemon(Daemon):
             except (SwarmError, OSError) as error:
                 self._trouble(error)
 
+    async def restore_sockets(self) -> None:
+        """Listen again, with a new engine, if a socket file was deleted."""
+        if self._one_at_a_time.locked() or not self.is_kept or self._settings is None:
+            return
+        if not (self._paths.docker_socket.is_socket() and self._paths.engine_door.is_socket()):
+            log.warning("a socket file of Docker's API was deleted; listening again", socket=self._paths.docker_socket)
+            async with self._one_at_a_time:
+                await self.stop(seconds=STOP_SECONDS)
+                self.troubles = []
+                try:
+                    await self._listen(self._settings)
+                except (SwarmError, OSError) as error:
+                    self._trouble(error)
+
     async def leave_running(self) -> None:
         """pyswarmd ends. Without its pid file the engine is replaced by the next one, which may be of a new release."""
         async with self._one_at_a_time:
@@ -164,11 +178,13 @@ class EngineDaemon(Daemon):
         """An end for being idle is none that counts. After any other it is started at once, to hold the sockets too."""
         self.process = Process.read(self.pid_file)
         while True:
+            self.has_ended.clear()
+            self.is_adopted = self.process is not None
             if self.process is None:
                 if not self._is_wanted:
                     await self._until_visited()
                 self.process = self._spawn()
-            status = await self.process.ended()
+            status = await self._exit_status(self.process)
             self.process, self._is_wanted = None, status not in (0, None)
             if self._is_wanted:
                 return status

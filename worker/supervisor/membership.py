@@ -84,6 +84,8 @@ class Membership:
                 "running": d.process is not None,
                 "restarts": d.restarts,
                 "says": d.last_words() if d.fails.is_set() else "",
+                "responding": not (reason := self.daemons.watchdog.problem_of(d)),
+                "reason": reason,
             }
             for d in self.daemons.all
             if d.is_kept

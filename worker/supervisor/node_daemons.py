@@ -15,6 +15,7 @@ from pyswarm.worker.supervisor.daemons import Daemon
 from pyswarm.worker.supervisor.engine_daemon import EngineDaemon
 from pyswarm.worker.supervisor.names_daemon import NamesDaemon
 from pyswarm.worker.supervisor.patience import LOOK_SECONDS, until_in_vain
+from pyswarm.worker.supervisor.watchdog import Watchdog
 
 Say = Callable[[str], Awaitable[None]]
 
@@ -39,6 +40,9 @@ class NodeDaemons:
         self.manager = Daemon("pyswarm-manager", paths)
         self.names = NamesDaemon(paths)
         self.engine = EngineDaemon(paths)
+        self.watchdog = Watchdog(
+            paths, runtime=self.runtime, worker=self.worker, manager=self.manager, others=(self.names, self.engine)
+        )
         self.has_joined = asyncio.Event()
         self.has_session = asyncio.Event()
         self.has_left = asyncio.Event()

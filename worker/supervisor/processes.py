@@ -4,7 +4,7 @@ import asyncio
 import json
 import os
 import signal
-from collections.abc import Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -33,27 +33,35 @@ class Process:
         return named if named.is_running else None
 
     @classmethod
-    def with_arguments(cls, *alternatives: Sequence[str]) -> "Process | None":
-        """Return a process of this user that has exactly one of these rows of arguments.
+    def with_arguments(cls, *alternatives: Sequence[str], besides: "Process | None" = None) -> "Process | None":
+        """Return a process of this user that has exactly one of these rows of arguments."""
+        wanted = [list(arguments) for arguments in alternatives]
+        return next(cls.matching(lambda arguments: arguments in wanted, besides=besides), None)
+
+    @classmethod
+    def matching(cls, accepts: Callable[[list[str]], bool], *, besides: "Process | None" = None) -> Iterator["Process"]:
+        """Yield this user's processes whose arguments, without the program, are accepted.
 
         Containers' processes are in other namespaces, whatever they call themselves.
         """
-        wanted = {"\0".join(arguments).encode() + b"\0" for arguments in alternatives}
         own = os.stat("/proc/self/ns/pid").st_ino
         for entry in Path("/proc").glob("[0-9]*"):
+            if besides is not None and entry.name == str(besides.pid):
+                continue
             try:
-                _, _, after_program = (entry / "cmdline").read_bytes().partition(b"\0")
+                arguments = os.fsdecode((entry / "cmdline").read_bytes()).split("\0")[1:-1]
                 if (
-                    after_program in wanted
+                    accepts(arguments)
                     and entry.stat().st_uid == os.geteuid()
                     and (entry / "ns/pid").stat().st_ino == own
+                    and (process := cls.of(int(entry.name))) is not None
                 ):
-                    return cls.of(int(entry.name))
+                    yield process
             except (FileNotFoundError, ProcessLookupError):
                 continue  # it has ended meanwhile
-        return None
 
     def write(self, path: Path) -> None:
+        path.parent.mkdir(parents=True, exist_ok=True)
         aside = path.with_suffix(".pid.new")
         aside.write_text(json.dumps({"pid": self.pid, "start_ticks": self.start_ticks}))
         aside.rename(path)
@@ -63,20 +71,52 @@ class Process:
         return _start_ticks(self.pid) == self.start_ticks
 
     @property
+    def is_replaced(self) -> bool:
+        """Whether its pid is free or belongs to another process. Unlike `is_running`, a zombie still counts."""
+        fields = _stat(self.pid)
+        return not fields or int(fields[19]) != self.start_ticks
+
+    @property
+    def parent_pid(self) -> int | None:
+        fields = _stat(self.pid)
+        return int(fields[1]) if fields else None
+
+    @property
     def is_busy(self) -> bool:
         """Whether its main thread computes, or waits for a processor or a disk."""
         fields = _stat(self.pid)
         return bool(fields) and fields[0] in "RD"
 
-    def signal(self, number: signal.Signals) -> None:
+    def signal(self, number: int) -> None:
         """Send a signal; nothing happens when the process is gone."""
         with suppress(ProcessLookupError):
             descriptor = os.pidfd_open(self.pid)
             try:
-                if self.is_running:
+                if not self.is_replaced:
                     signal.pidfd_send_signal(descriptor, number)
             finally:
                 os.close(descriptor)
+
+    def reap(self) -> None:
+        """Collect the process if it is our child and has exited."""
+        if not self.is_replaced:
+            _reap(self.pid)
+
+    async def exits_within(self, seconds: float) -> bool:
+        """Wait for all its threads to exit, and leave its exit status to `ended`."""
+        try:
+            descriptor = os.pidfd_open(self.pid)
+        except ProcessLookupError:
+            return True
+        try:
+            if not self.is_replaced:
+                async with asyncio.timeout(seconds):
+                    await readable(descriptor)
+        except TimeoutError:
+            return False
+        finally:
+            os.close(descriptor)
+        return True
 
     async def ended(self) -> int | None:
         """Wait until the process has ended; return its wait status when it was our child."""

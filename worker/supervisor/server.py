@@ -42,6 +42,13 @@ class SupervisorServer:
             os.umask(before)
         self._server = await asyncio.start_unix_server(self._converse, sock=listener)
 
+    async def restore_socket(self) -> None:
+        """Listen again if the socket file was deleted. Open connections go on. Raises OSError."""
+        if self._server is not None and not self._path.is_socket():
+            log.warning("pyswarmd's socket file was deleted; listening again", socket=self._path)
+            self._server.close()
+            await self.start()
+
     async def close(self) -> None:
         if self._server is not None:
             self._server.close()
