@@ -45,17 +45,23 @@ async def tell_supervisor(
 ) -> dict[str, Any] | None:
     """Send a request and return the final answer; None (and a warning) when pyswarmd does not answer in time."""
     try:
-        async with asyncio.timeout(seconds):
-            reader, writer = await asyncio.open_unix_connection(str(socket))
-            try:
-                writer.write(json.dumps(request).encode() + b"\n")
-                await writer.drain()
-                while line := await reader.readline():
-                    answer: dict[str, Any] = json.loads(line)
-                    if "ok" in answer:
-                        return answer
-            finally:
-                writer.close()
+        return await request_supervisor(socket, request, seconds=seconds)
     except (OSError, TimeoutError, json.JSONDecodeError) as error:
         log.warning("pyswarmd does not answer", op=request.get("op"), reason=str(error))
+    return None
+
+
+async def request_supervisor(socket: Path, request: dict[str, Any], *, seconds: float) -> dict[str, Any] | None:
+    """Send a request and return the final answer, if any. Raises OSError, TimeoutError and json.JSONDecodeError."""
+    async with asyncio.timeout(seconds):
+        reader, writer = await asyncio.open_unix_connection(str(socket))
+        try:
+            writer.write(json.dumps(request).encode() + b"\n")
+            await writer.drain()
+            while line := await reader.readline():
+                answer: dict[str, Any] = json.loads(line)
+                if "ok" in answer:
+                    return answer
+        finally:
+            writer.close()
     return None

@@ -32,6 +32,9 @@ from pyswarm.worker.agent.logs import LogPublisher
 from pyswarm.worker.agent.reporter import Reporter
 from pyswarm.worker.agent.role import NodeRole, RoleStanding
 from pyswarm.worker.agent.session import Sessions
+from pyswarm.worker.conditions.exits import report_exits
+from pyswarm.worker.conditions.monitor import ConditionMonitor
+from pyswarm.worker.conditions.probes import NodeProbes
 from pyswarm.worker.layers.part import LayersPart, keep_image
 from pyswarm.worker.local.networks.own_networks import OwnNetworks
 from pyswarm.worker.network.networks import Networks
@@ -114,6 +117,13 @@ class MemberPart:
             clock=SYSTEM_CLOCK,
             entropy=SYSTEM_ENTROPY,
         )
+        probes = NodeProbes(
+            paths,
+            cgroup_parent=settings.cgroup_parent,
+            ping_runtime=runtime.version,
+            network_conditions=network.conditions,
+        )
+        self._monitor = ConditionMonitor(probes.all())
         self._sessions = Sessions(
             pool=self._pool,
             agent=self._agent,
@@ -126,6 +136,7 @@ class MemberPart:
             may_try=self._credentials.until_valid,
             troubles=self._network.troubles,
             layers_port=self._layers.port,
+            conditions=self._monitor.conditions,
         )
         self._logs = LogPublisher(pool=self._pool, runtime=self._runtime, has_contact=self._contact.is_made)
         self._was_told = False
@@ -140,6 +151,9 @@ class MemberPart:
                 group.create_task(self._credentials.run(), name="credentials")
                 group.create_task(self._logs.run(), name="logs")
                 group.create_task(self._role.run(), name="role")
+                group.create_task(self._monitor.run(), name="conditions")
+                exits = report_exits(self._journal, self._reporter, self._paths.containers, self._monitor.conditions)
+                group.create_task(exits, name="report-exits")
                 keep = partial(keep_image, have=self._agent.images.keep, pool=self._pool)
                 group.create_task(self._layers.run(keep), name="layers")
         finally:

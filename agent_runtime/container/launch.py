@@ -18,6 +18,7 @@ from pyswarm.agent_runtime.container.spawner.client import SpawnerClient, Starte
 from pyswarm.agent_runtime.kernel.process import open_pidfd
 from pyswarm.agent_runtime.volume.mounted import MountedVolumes
 from pyswarm.proto.clock import Clock
+from pyswarm.proto.codec.node_faults import node_condition_of
 from pyswarm.proto.errors import SwarmError
 from pyswarm.proto.log import get_logger
 
@@ -35,6 +36,9 @@ class CannotStart(Exception):
         self.reason = reason
         self.exit_code = exit_code
         self.remedy = cause.remedy if isinstance(cause, SwarmError) else None
+        self.node_condition = _node_condition_of(cause)
+        if self.node_condition and not self.remedy:
+            self.remedy = "The node is at fault, not the container: run `pyswarm doctor` on it."
 
 
 class Launcher:
@@ -209,6 +213,13 @@ class Launcher:
             raise _cannot_start(Steps.of(prepared.program), prepared.spec.process.args[0], error) from error
         finally:
             prepared.close()
+
+
+def _node_condition_of(cause: BaseException) -> str:
+    if isinstance(cause, StartFailed):
+        # The steps after the clone run under the container's own limits and on its own mounts.
+        return node_condition_of(OSError(cause.errno, "clone")) if cause.index < 0 else ""
+    return node_condition_of(cause)
 
 
 def _why(error: OSError | TimeoutError) -> str:

@@ -14,6 +14,7 @@ from msgspec.structs import replace
 
 from pyswarm.manager.dispatcher.data_paths import knows_networks
 from pyswarm.manager.store.changes import Plan, Update
+from pyswarm.manager.store.formats import can_store
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.tasks.transitions import Actor, may_change
 from pyswarm.proto.model.objects import TaskStatus
@@ -23,7 +24,7 @@ TEXT_MAX: Final = 2_000
 """Characters that are kept of a message or an error."""
 
 ID_MAX: Final = 64
-"""Characters that are kept of a container's id."""
+"""Characters that are kept of a container's id, and of a node condition's type."""
 
 
 class Report(Struct, frozen=True):
@@ -50,6 +51,11 @@ def fold(seen: Snapshot, reports: Iterable[Report], *, now: float) -> Plan:
         status = replace(_in_short(furthest[task_id].status), running_at=task.status.running_at)
         if status.is_shut and not (status.state is TaskState.RUNNING and knows_networks(seen)):
             status = replace(status, is_shut=False)
+        if status.node_condition:
+            # Only a task that never ran is excused: once it has, its restart policy decides.
+            is_excused = status.state.is_failure and not status.running_at
+            is_kept = is_excused and can_store(seen, "TaskStatus.node_condition")
+            status = replace(status, node_condition=status.node_condition[:ID_MAX] if is_kept else "")
         if not may_change(task.state, status.state, Actor.AGENT):
             continue
         if status.state == task.state and _same(status, task.status):

@@ -12,6 +12,7 @@ from pyswarm.manager.scheduler.company import Company, company_for
 from pyswarm.manager.scheduler.filters import (
     AFFINITY,
     ALL,
+    CONDITIONS,
     CONSTRAINTS,
     HOST_PORT,
     MAX_REPLICAS,
@@ -20,6 +21,7 @@ from pyswarm.manager.scheduler.filters import (
     POWERS,
     READY,
     RESOURCES,
+    condition_type,
     lacking,
     network_refusal,
     powers_refusal,
@@ -31,6 +33,7 @@ from pyswarm.manager.tasks.carrying import NO_ENCRYPTION, TOO_OLD
 from pyswarm.manager.tasks.placement import is_lost, matches
 from pyswarm.proto.codec.constraint import parse_constraint
 from pyswarm.proto.codec.powers import powers_of, remedy_for
+from pyswarm.proto.model.conditions import NodeCondition
 from pyswarm.proto.model.objects import Node, Revision
 from pyswarm.proto.model.states import Availability
 
@@ -43,6 +46,7 @@ NAMES: Mapping[str, str] = {
     POWERS[0]: "allowance",
     HOST_PORT[0]: "host port",
     MAX_REPLICAS[0]: "max replicas",
+    CONDITIONS[0]: "conditions",
     AFFINITY: "affinity",
 }
 """What the filters are called, in the order in which they are asked."""
@@ -100,6 +104,7 @@ def verdicts_on(info: NodeInfo, revision: Revision, company: Company | None) -> 
         Verdict(NAMES[reason], "" if admits(info, revision) else _detail(reason, info, revision))
         for reason, admits in ALL
         if reason != NETWORKS[0] or revision.task_template.networks
+        if reason != CONDITIONS[0] or info.node.status.conditions
         if reason != POWERS[0] or powers_of(revision.task_template.container_spec)
     ]
     is_apart = company is not None and not company.admits(info)
@@ -121,6 +126,8 @@ def _detail(reason: str, info: NodeInfo, revision: Revision) -> str:
         return network_refusal(info, revision)
     if reason == POWERS[0]:
         return powers_refusal(info, revision)
+    if reason == CONDITIONS[0]:
+        return condition_type(info, revision)
     if reason == HOST_PORT[0]:
         taken = sorted(port for port in host_ports(revision.ports) if info.uses(port))
         return ", ".join(f"{number}/{protocol} is taken" for number, protocol in taken)
@@ -157,11 +164,17 @@ def _remedy(verdict: Verdict, revision: Revision, node: Node) -> str:
         return _network_remedy(verdict.refusal, name)
     if verdict.filter == NAMES[POWERS[0]]:
         return remedy_for(powers_of(revision.task_template.container_spec), node.description, name)
+    if verdict.filter == NAMES[CONDITIONS[0]]:
+        return next(condition_remedy(node, each) for each in node.status.conditions if each.type == verdict.refusal)
     if verdict.filter == NAMES[HOST_PORT[0]]:
         return f"Publish another port, or free it on {name}: {verdict.refusal}."
     if verdict.filter == NAMES[MAX_REPLICAS[0]]:
         return f"Add a node, or allow more: `pyswarm service update --replicas-max-per-node N {service}`."
     return f"Change what is to be near or apart: `pyswarm service update --affinity-rm … {service}`."
+
+
+def condition_remedy(node: Node, condition: NodeCondition) -> str:
+    return f"On node {node_name(node)}, {condition.message.rstrip('.')}. {condition.remedy}".rstrip()
 
 
 def _network_remedy(refusal: str, node: str) -> str:

@@ -9,6 +9,7 @@ from dataclasses import dataclass, field
 from pyswarm.manager.orchestrator.late import is_news
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.store import Commit, Event
+from pyswarm.manager.tasks.conditions import blocking_types
 from pyswarm.proto.model.objects import Node, Revision, Service, Task
 
 
@@ -91,7 +92,7 @@ def _is_same_place(old: object, new: Node) -> bool:
 
 
 def _as_placement_sees(node: Node) -> tuple[object, ...]:
-    return (node.spec, node.role, node.status.state, node.status.addr, node.description)
+    return (node.spec, node.role, node.status.state, node.status.addr, node.description, blocking_types(node))
 
 
 def _is_news(event: Event) -> bool:

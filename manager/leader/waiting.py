@@ -20,6 +20,7 @@ from pyswarm.manager.scheduler.refusals import wishes_of
 from pyswarm.manager.store.changes import Change, Update
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.store import Commit
+from pyswarm.manager.tasks.conditions import blocking_types
 from pyswarm.proto.model.objects import Node, Service, Task
 from pyswarm.proto.model.states import TaskState
 
@@ -108,6 +109,13 @@ class Waiting:
             self.fresh[task.id] = None
 
     def after(self, commit: Commit) -> None:
+        self._apply(commit)
+        if self._are_nodes_other and self.table.impaired:
+            # Whether a node with a condition takes tasks depends on how the other nodes are doing.
+            for node_id in sorted(self._bound.keys() & self.table.impaired):
+                self._try_bound(node_id)
+
+    def _apply(self, commit: Commit) -> None:
         for event in commit.events:
             is_gone = event.action == "delete"
             subject, old = event.object, event.old
@@ -231,6 +239,8 @@ def _waits(task: Task) -> bool:
 
 def _same_place(old: Node, new: Node) -> bool:
     """Whether a change of a node is none for the scheduler."""
+    if blocking_types(old) != blocking_types(new):
+        return False
     return (old.spec, old.role, old.status.state, old.status.addr, old.description, old.number) == (
         new.spec,
         new.role,

@@ -13,10 +13,12 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from pyswarm.manager.orchestrator.corrected import taken_up
+from pyswarm.manager.orchestrator.node_conditions import ConditionPolicy
 from pyswarm.manager.orchestrator.restart import after_death, after_loss
 from pyswarm.manager.orchestrator.slots import NewId, Slot, SlotKey, next_attempt, slot_key, slots_of
 from pyswarm.manager.store.changes import Change, Create, Plan, Update
 from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.manager.tasks.conditions import was_withdrawn
 from pyswarm.manager.tasks.placement import is_being_emptied, is_drained, reason_to_leave, satisfies
 from pyswarm.manager.tasks.transitions import desire
 from pyswarm.proto.model.objects import JobStatus, Node, Service, Task, TaskStatus
@@ -52,12 +54,14 @@ def reconcile_job(seen: Snapshot, service: Service, *, now: float, new_id: NewId
 
 def plan_run(seen: Snapshot, service: Service, tasks: Mapping[str, Task], *, now: float, new_id: NewId) -> RunPlan:
     """Return what the service's present run needs; those of `tasks` that are of other runs are told to stop."""
-    kept = {id: _kept(seen, service, task) for id, task in tasks.items()}
+    conditions = ConditionPolicy(seen, service, now=now)
+    kept = {id: _kept(seen, service, task, conditions) for id, task in tasks.items()}
     changes: list[Change] = [Update(task) for id, task in sorted(kept.items()) if task != tasks[id]]
     slots = _slots_of_iteration(service, kept.values())
     wishes = _wishes(seen, service, slots, now)
     due = [key for key, wish in wishes.items() if wish.not_before is not None and wish.not_before <= now]
     moments = [w.not_before for w in wishes.values() if w.not_before is not None and w.not_before > now]
+    moments += [] if conditions.recheck_at is None else [conditions.recheck_at]
     for key in due[: _room(seen, service, slots)]:
         attempt = next_attempt(slots[key].tasks) if key in slots else 0
         changes.append(Create(_new_task(service, key, new_id(), wishes[key].why, now, attempt)))
@@ -73,7 +77,7 @@ def completed_slots(service: Service, tasks: Iterable[Task]) -> frozenset[SlotKe
     return frozenset(slot_key(service, t) for t in completed if t.desired_state < TaskState.REMOVE)
 
 
-def _kept(seen: Snapshot, service: Service, task: Task) -> Task:
+def _kept(seen: Snapshot, service: Service, task: Task, conditions: ConditionPolicy) -> Task:
     """Return the task as it is to be: told to stop when it is of an earlier run, or may not stay where it is."""
     is_surplus = task.job_iteration != service.job_status.iteration or not _is_wanted_slot(service, task)
     if is_surplus or (task.is_wanted and task.state.is_terminal):
@@ -85,7 +89,7 @@ def _kept(seen: Snapshot, service: Service, task: Task) -> Task:
     revision = seen.revision_of(task)
     template = revision.task_template if revision is not None else service.spec.task_template
     why = reason_to_leave(task, seen.node(task.node_id), template.placement)
-    return desire(task, TaskState.SHUTDOWN, why) if why else task
+    return desire(task, TaskState.SHUTDOWN, why) if why else conditions.withdrawn(task) or task
 
 
 def _is_wanted_slot(service: Service, task: Task) -> bool:
@@ -130,6 +134,8 @@ def _wish(service: Service, slot: Slot | None, now: float) -> _Wish:
         return _Wish(now, "a task to complete")
     policy = _policy(service)
     newest = slot.newest
+    if was_withdrawn(newest):
+        return _Wish(now, newest.stop_why)
     if newest.state.is_failure:
         verdict = after_death(slot, newest, policy, now=now)
     else:

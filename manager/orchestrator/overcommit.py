@@ -3,7 +3,8 @@
 Reservations are kept when a task is placed; a node may shrink afterwards: a machine with less memory, a GPU taken out.
 What no longer fits is moved elsewhere as by a rebalance: the lowest priority and the newest first. Every kind of
 resource is judged for every task (swarm mistake 38). Tasks of global services and jobs, and those with
-data on the node, stay: they have no other place.
+data on the node, stay: they have no other place. The node's total counts, not its allocatable resources: tasks that
+were placed before an agent began to hold some back keep running.
 """
 
 from msgspec.structs import replace

@@ -23,6 +23,7 @@ from pyswarm.manager.scheduler.schedule import place_one
 from pyswarm.manager.scheduler.spread import Spreading
 from pyswarm.manager.store.changes import Plan, Update
 from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.manager.tasks.conditions import severity_of
 from pyswarm.manager.tasks.placement import satisfies
 from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.proto.model.objects import Move, Revision, Service, Task
@@ -57,6 +58,8 @@ def looks_uneven(seen: Snapshot, service: Service, *, now: float) -> tuple[bool,
         if node.status.state is not NodeState.READY or node.spec.availability is not Availability.ACTIVE:
             continue
         if not satisfies(node, service.spec.task_template.placement.constraints):
+            continue
+        if not held[node.id] and severity_of(node, service.spec.task_template.networks):
             continue
         settled_at = node.status.changed_at + SETTLED_SECONDS
         if settled_at > now:
@@ -146,7 +149,8 @@ def _better_node(task: Task, revision: Revision, table: NodeTable, loads: "_Load
     to_node = places.choose(moved, revision, here)
     if to_node:
         loads.change(table.infos[to_node], 1)
-        if loads.of(table.infos[to_node]) < before:
+        is_impaired = severity_of(table.infos[to_node].node, revision.task_template.networks)
+        if not is_impaired and loads.of(table.infos[to_node]) < before:
             return to_node
         loads.change(table.infos[to_node], -1)
         table.take_back([moved])

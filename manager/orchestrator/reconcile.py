@@ -17,9 +17,10 @@ from pyswarm.manager.orchestrator.cron import reconcile_scheduled
 from pyswarm.manager.orchestrator.homes import remember_homes
 from pyswarm.manager.orchestrator.jobs import reconcile_job
 from pyswarm.manager.orchestrator.moments import passed
+from pyswarm.manager.orchestrator.node_conditions import ConditionPolicy
 from pyswarm.manager.orchestrator.rebalance import can_be_rebalanced, looks_uneven, rebalance
 from pyswarm.manager.orchestrator.relocate import decide_moves, reason_to_move
-from pyswarm.manager.orchestrator.restart import RestartDecision, after_death, after_loss
+from pyswarm.manager.orchestrator.restart import RestartDecision, after_death, after_loss, retry_after_node_fault
 from pyswarm.manager.orchestrator.room import Room
 from pyswarm.manager.orchestrator.slots import NewId, Slot, SlotKey, SlotTable, next_attempt
 from pyswarm.manager.orchestrator.start_order import in_order
@@ -28,13 +29,16 @@ from pyswarm.manager.orchestrator.victims import victims
 from pyswarm.manager.scheduler.home import stays_with_its_data
 from pyswarm.manager.store.changes import Change, Create, Plan, Update
 from pyswarm.manager.store.snapshot import Snapshot
-from pyswarm.manager.tasks.placement import is_eligible, is_lost, reason_to_leave
+from pyswarm.manager.tasks.conditions import is_node_fault
+from pyswarm.manager.tasks.placement import is_eligible, is_lost, is_stopping, reason_to_leave
 from pyswarm.manager.tasks.transitions import desire
 from pyswarm.proto.model.objects import Node, Service, Task, TaskStatus
-from pyswarm.proto.model.states import Availability, NodeState, TaskState, UpdateOrder
+from pyswarm.proto.model.states import Availability, NodeState, TaskState, UpdateOrder, UpdateState
 
 STOP_WAIT_SECONDS = 60.0
 """How long a replacement waits for its predecessor on a live node to stop (SwarmKit restart.go)."""
+
+_UPDATE_WAITS = "waiting to replace a running task: "
 
 
 def reconcile(seen: Snapshot, service: Service, *, now: float, new_id: NewId) -> Plan:
@@ -65,6 +69,7 @@ class _Pass:
         self.new_id = new_id
         self.policy = service.spec.task_template.restart_policy
         self.stays = stays_with_its_data(seen, service)
+        self.conditions = ConditionPolicy(seen, service, now=now)
         self.stored = {task.id: task for task in seen.tasks_of_service(service.id)}
         self.tasks = dict(self.stored)
         self.table = SlotTable(service, self.stored.values())
@@ -80,6 +85,7 @@ class _Pass:
     def plan(self) -> Plan:
         self._take_up_what_was_corrected()
         self._leave_where_they_may_not_stay()
+        self._withdraw_from_impaired_nodes()
         self._bury_and_restart()
         if self.service.spec.mode.global_mode is not None:
             self._one_slot_per_node()
@@ -139,6 +145,19 @@ class _Pass:
         can_move = self.service.spec.mode.replicated is not None and not self.stays
         return can_move and bool(reason_to_move(self.seen, task, now=self.now))
 
+    def _withdraw_from_impaired_nodes(self) -> None:
+        for slot in self._slots().values():
+            if slot.is_running and len(slot.live) == 1:
+                continue
+            withdrawn = [task for task in map(self.conditions.withdrawn, slot.live) if task is not None]
+            for task in withdrawn:
+                self._put(task)
+            # It never ran, so the restart policy has no say; but a restart delay that has begun goes on.
+            if withdrawn and len(withdrawn) == len(slot.live):
+                self._replace(slot, RestartDecision(max(self.now, withdrawn[-1].start_after), withdrawn[-1].stop_why))
+        if self.conditions.recheck_at is not None:
+            self.moments.append(self.conditions.recheck_at)
+
     def _bury_and_restart(self) -> None:
         for slot in self._slots().values():
             if len(slot.live) == len(slot.tasks):
@@ -166,7 +185,8 @@ class _Pass:
 
         Until then the rejected task stays wanted, which is how later decisions know that the slot was not given up.
         """
-        if dead.state is not TaskState.REJECTED or verdict.start_after is None or verdict.start_after <= self.now:
+        was_not_prepared = dead.state is TaskState.REJECTED or is_node_fault(dead)
+        if not was_not_prepared or verdict.start_after is None or verdict.start_after <= self.now:
             return False
         self.moments.append(verdict.start_after)
         return True
@@ -252,9 +272,7 @@ class _Pass:
         return plan.changes
 
     def _update(self) -> None:
-        step: UpdateStep = decide_update(
-            self.seen, self.service, self._slots(), now=self.now, was_taken_up=self.was_taken_up
-        )
+        step = self._next_update_step()
         self.service_after = step.service
         self.extra += step.extra
         self.moments += step.moments
@@ -278,6 +296,33 @@ class _Pass:
                 self._desire(task, TaskState.SHUTDOWN, step.why)
             node_id = str(slot.key) if isinstance(slot.key, str) else ""
             self._create(0 if node_id else int(slot.key), node_id, self.now, step.why)
+
+    def _next_update_step(self) -> UpdateStep:
+        """Return the update's next step, without the slots whose new task could not start now. They come last."""
+        slots = self._slots()
+        waiting = {key: why for key, slot in slots.items() if (why := self._why_update_waits(slot))}
+        if waiting:
+            slots = dict(sorted(slots.items(), key=lambda item: item[0] in waiting))
+        step = decide_update(self.seen, self.service, slots, now=self.now, was_taken_up=self.was_taken_up)
+        reasons = [waiting[slot.key] for slot in step.replace if slot.key in waiting]
+        status = step.service.update_status
+        if status.state in (UpdateState.UPDATING, UpdateState.ROLLBACK_STARTED):
+            if reasons:
+                status = replace(status, message=_UPDATE_WAITS + reasons[0])
+            elif status.message.startswith(_UPDATE_WAITS):
+                kind = "update" if status.state is UpdateState.UPDATING else "rollback"
+                status = replace(status, message=f"{kind} in progress")
+        ready = tuple(slot for slot in step.replace if slot.key not in waiting)
+        return replace(step, service=replace(step.service, update_status=status), replace=ready)
+
+    def _why_update_waits(self, slot: Slot) -> str:
+        if not slot.live or slot.live[-1].spec_version == self.service.spec_version:
+            return ""
+        newest = slot.newest
+        if is_node_fault(newest) and (retry_at := retry_after_node_fault(slot, newest, now=self.now)) > self.now:
+            self.moments.append(retry_at)
+            return f"the last attempt failed with the node condition {newest.status.node_condition}"
+        return self.conditions.why_update_waits(slot)
 
     def _start_what_may_start(self) -> None:
         for slot in self._slots().values():
@@ -307,9 +352,7 @@ class _Pass:
         return container.drain_delay_seconds + container.stop_grace_period_seconds
 
     def _is_stopping(self, task: Task) -> bool:
-        """Whether a task that is no longer wanted may still run: on a node that is lost nobody can tell."""
-        at_its_node = TaskState.ASSIGNED <= task.state <= TaskState.RUNNING
-        return not task.is_wanted and at_its_node and not is_lost(self.seen.node(task.node_id))
+        return is_stopping(self.seen, task)
 
     # -- the changes
 

@@ -4,16 +4,21 @@ The facts are all in the store: how the task ended, how many went before it in i
 leader decides as the old one would have, and a delay that has begun goes on (swarm mistakes 23, 24).
 """
 
+from itertools import takewhile
+
 from msgspec import Struct
 
 from pyswarm.manager.orchestrator.moments import passed
 from pyswarm.manager.orchestrator.slots import Slot
+from pyswarm.manager.tasks.conditions import counts_as_attempt, is_node_fault, was_withdrawn
 from pyswarm.proto.model.objects import Task
 from pyswarm.proto.model.spec import RestartPolicy
 from pyswarm.proto.model.states import RestartCondition, TaskState
 
 LEAST_BACKOFF_SECONDS = 1.0
 """What doubles in a crash loop at least, for policies without a delay."""
+
+NODE_FAULT_BACKOFF_SECONDS_MAX = 30.0
 
 
 class RestartDecision(Struct, frozen=True):
@@ -33,6 +38,9 @@ def after_loss(policy: RestartPolicy, *, now: float, why: str) -> RestartDecisio
 def after_death(slot: Slot, dead: Task, policy: RestartPolicy, *, now: float) -> RestartDecision:
     """A task that ended by itself is replaced when the policy says so, after the policy's delay or a longer one."""
     ended = f"task {dead.id} ended: {dead.status.err or dead.status.message or dead.state.name.lower()}"
+    if is_node_fault(dead):
+        why = f"{ended}; its node was at fault ({dead.status.node_condition})"
+        return RestartDecision(max(now, retry_after_node_fault(slot, dead, now=now)), why)
     if policy.condition is RestartCondition.NONE:
         return RestartDecision(None, f"{ended}; its restart condition is none")
     if policy.condition is RestartCondition.ON_FAILURE and dead.state is TaskState.COMPLETE:
@@ -43,6 +51,21 @@ def after_death(slot: Slot, dead: Task, policy: RestartPolicy, *, now: float) ->
     delay = delay_of(policy, _quick_ends(slot, dead, policy))
     told = f"{ended}; in a crash loop, so it waits {delay:g} s" if delay > policy.delay_seconds else ended
     return RestartDecision(max(now, passed(dead.status.timestamp, now=now) + delay), told)
+
+
+def retry_after_node_fault(slot: Slot, dead: Task, *, now: float) -> float:
+    """Return when to try again after a node failed to start a task: at once the first time, then with backoff.
+
+    The restart policy does not apply, because the task's program never ran.
+    """
+    history = [task for task in slot.tasks if task.attempt <= dead.attempt and not was_withdrawn(task)]
+    faults = sum(1 for _ in takewhile(is_node_fault, reversed(history)))
+    if faults == len(history) and slot.tasks[0].attempt > 0:
+        faults += 3  # the history limit has removed earlier tasks, which may have failed in the same way
+    delay = (
+        0.0 if faults < 2 else min(LEAST_BACKOFF_SECONDS * 2.0 ** min(faults - 2, 40), NODE_FAULT_BACKOFF_SECONDS_MAX)
+    )
+    return passed(dead.status.timestamp, now=now) + delay
 
 
 def delay_of(policy: RestartPolicy, quick_ends: int) -> float:
@@ -56,7 +79,7 @@ def delay_of(policy: RestartPolicy, quick_ends: int) -> float:
 def _quick_ends(slot: Slot, dead: Task, policy: RestartPolicy) -> int:
     """How many of this version's last tasks in the slot, `dead` included, ended sooner than the longest wait lasts."""
     count = 0
-    for task in reversed([t for t in slot.tasks if t.spec_version == dead.spec_version and t.state.is_terminal]):
+    for task in reversed([t for t in _attempts(slot, dead) if t.state.is_terminal]):
         ran = task.status.timestamp - task.status.running_at if task.status.running_at else 0.0
         ended_by_itself = task.state.is_failure or task.state is TaskState.COMPLETE
         if not ended_by_itself or ran >= max(policy.max_delay_seconds, policy.delay_seconds):
@@ -70,8 +93,11 @@ def _restarts(slot: Slot, dead: Task, policy: RestartPolicy) -> int:
 
     The window ends with the death, not when somebody looks: a slot that was given up stays so.
     """
-    attempts = [t for t in slot.tasks if t.spec_version == dead.spec_version]
-    restarted = attempts[1:]
+    restarted = _attempts(slot, dead)[1:]
     if policy.window_seconds > 0:
         restarted = [t for t in restarted if t.created_at >= dead.status.timestamp - policy.window_seconds]
     return len(restarted)
+
+
+def _attempts(slot: Slot, dead: Task) -> list[Task]:
+    return [task for task in slot.tasks if task.spec_version == dead.spec_version and counts_as_attempt(task)]

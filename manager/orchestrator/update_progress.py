@@ -5,14 +5,19 @@ a new task or has one; *taken* when it has one. The new task of a taken slot is 
 monitor time of its start, or did not run before the progress deadline; *settled* when the update may go on to the next
 slot; *proven* when it ran for the whole monitor time. A slot is judged by its tasks of this update alone (swarm mistake
 31); one that was given up, or has ended well for good, holds nothing up.
+
+A task that its node failed to start is not broken: its slot stays unsettled until a retry runs, or until the update as
+a whole has made no progress for the progress deadline. A global task that waits for its node to recover has lapsed.
 """
 
 from collections.abc import Mapping, Sequence
+from functools import cache, partial
 
 from msgspec import Struct
 
 from pyswarm.manager.orchestrator.moments import passed
 from pyswarm.manager.orchestrator.slots import Slot, SlotKey
+from pyswarm.manager.tasks.conditions import is_node_fault
 from pyswarm.proto.model.objects import Service, Task
 from pyswarm.proto.model.spec import UpdateConfig
 from pyswarm.proto.model.states import TaskState
@@ -53,9 +58,13 @@ def progress_of(
     moments: list[float] = []
     settled = proven = idle = lapsed = 0
     proven_at = 0.0
+    is_stalled = cache(partial(_is_stalled, service, taken, config, now))
     for slot in taken:
         culprit = _broken_task(service, slot, config, now)
         fresh = [t for t in slot.live if t.spec_version == service.spec_version]
+        if culprit is None and not any(t.state is TaskState.RUNNING for t in fresh) and _has_choice_of_node(slot):
+            faults = [t for t in slot.tasks if is_node_fault(t) and t.spec_version == service.spec_version]
+            culprit = faults[-1] if faults and is_stalled() else None
         running_at = max(
             (passed(t.status.timestamp, now=now) for t in fresh if t.state is TaskState.RUNNING), default=None
         )
@@ -70,10 +79,15 @@ def progress_of(
             # The last of them alone: an update is complete, and a canary step over, when all are proven. To look again
             # at each of thousands would be to look all the time.
             proven_at = max(proven_at, running_at + config.monitor_seconds)
-        elif not slot.live:
+        elif any(map(_waits_for_node_recovery, fresh)):
+            settled += 1
+            idle += not slot.is_running
+            lapsed += 1
+        elif not slot.live and not (slot.newest.is_wanted and is_node_fault(slot.newest)):
             settled += 1
             idle += 1
-            has_ended = slot.newest.state.is_failure or slot.newest.state is TaskState.COMPLETE
+            has_failed = slot.newest.state.is_failure and not is_node_fault(slot.newest)
+            has_ended = has_failed or slot.newest.state is TaskState.COMPLETE
             proven += has_ended
             lapsed += not has_ended
         if culprit is None and config.progress_deadline_seconds:
@@ -85,7 +99,7 @@ def progress_of(
 def _broken_task(service: Service, slot: Slot, config: UpdateConfig, now: float) -> Task | None:
     """Return the task for whose sake the slot counts as broken; each slot counts once."""
     for task in slot.tasks:
-        if task.spec_version != service.spec_version:
+        if task.spec_version != service.spec_version or is_node_fault(task):
             continue
         if task.state.is_failure and task.created_at >= service.update_status.started_at:
             ran = task.status.timestamp - task.status.running_at if task.status.running_at else 0.0
@@ -96,15 +110,31 @@ def _broken_task(service: Service, slot: Slot, config: UpdateConfig, now: float)
     return None
 
 
+def _has_choice_of_node(slot: Slot) -> bool:
+    return isinstance(slot.key, int)
+
+
+def _waits_for_node_recovery(task: Task) -> bool:
+    return task.state is TaskState.PENDING and bool(task.status.node_condition)
+
+
+def _is_stalled(service: Service, taken: Sequence[Slot], config: UpdateConfig, now: float) -> bool:
+    """Return whether no new task has started for the progress deadline, as when the image fits on no node's disk."""
+    starts = (t.status.running_at for slot in taken for t in slot.tasks if t.spec_version == service.spec_version)
+    last_progress = max(service.update_status.started_at, *starts)
+    allowed = config.progress_deadline_seconds + max(config.delay_seconds, config.monitor_seconds)
+    return bool(config.progress_deadline_seconds) and last_progress + allowed <= now
+
+
 def is_overdue(service: Service, task: Task, config: UpdateConfig, now: float) -> bool:
     """Whether a task does not run though it was given its time (swarm mistake 36)."""
-    is_bounded = bool(config.progress_deadline_seconds)
+    is_bounded = bool(config.progress_deadline_seconds) and not _waits_for_node_recovery(task)
     return is_bounded and task.state < TaskState.RUNNING and _due_at(service, task, config) <= now
 
 
 def _due_at(service: Service, task: Task, config: UpdateConfig) -> float:
     """Return when a task must run: an update that is resumed gives those it finds their time anew."""
-    return max(task.created_at, service.update_status.started_at) + config.progress_deadline_seconds
+    return max(task.created_at, task.start_after, service.update_status.started_at) + config.progress_deadline_seconds
 
 
 def allowed_by_canary(progress: UpdateProgress, config: UpdateConfig) -> int:

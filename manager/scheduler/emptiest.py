@@ -170,6 +170,8 @@ def _pool(
         and not table.has_pool(key)
         and (unlike := tuple([text for text in placement.constraints if not parse_constraint(text).is_equal]))
         and table.facts.excluded(unlike) * 2 <= len(table.infos)
+        # Which conditions are tolerated depends on all constraints.
+        and not (table.impaired and table.tolerated(revision))
     ):
         alike = tuple([text for text in placement.constraints if text not in unlike])
         placement = replace(placement, constraints=alike)

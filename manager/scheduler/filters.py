@@ -6,18 +6,26 @@ with every task that is placed (`has_room`).
 """
 
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
+from typing import Protocol
 
-from pyswarm.manager.scheduler.company import Company
 from pyswarm.manager.scheduler.node_info import NodeInfo, host_ports
 from pyswarm.manager.tasks.carrying import need_of, why_not_carried
-from pyswarm.manager.tasks.placement import normal_architecture, satisfies
+from pyswarm.manager.tasks.conditions import severity_of, worst_condition
+from pyswarm.manager.tasks.placement import is_lost, normal_architecture, satisfies
 from pyswarm.proto.codec.powers import powers_of, refused, why_not
+from pyswarm.proto.model.conditions import Severity
 from pyswarm.proto.model.objects import Revision
 from pyswarm.proto.model.resources import NO_RESOURCES, Resources
 from pyswarm.proto.model.states import Availability, NodeState
 
 Filter = Callable[[NodeInfo, Revision], bool]
+
+
+class AffinityFilter(Protocol):
+    """Implemented by `Company`, which depends on the node table, and that on this module."""
+
+    def admits(self, info: NodeInfo, /) -> bool: ...
 
 
 def is_ready(info: NodeInfo) -> bool:
@@ -83,6 +91,37 @@ def powers_refusal(info: NodeInfo, revision: Revision) -> str:
     return why_not(powers_of(revision.task_template.container_spec), info.node.description)
 
 
+def _conditions(info: NodeInfo, revision: Revision) -> bool:
+    if not info.node.status.conditions:
+        return True
+    severity = severity_of(info.node, revision.task_template.networks)
+    return not severity or severity <= info.tolerated(revision)
+
+
+def condition_type(info: NodeInfo, revision: Revision) -> str:
+    """Return the type of the node's worst condition that affects tasks of this revision, "" if there is none."""
+    condition = worst_condition(info.node, revision.task_template.networks)
+    return "" if condition is None else condition.type
+
+
+def lowest_severity(infos: Iterable[NodeInfo], revision: Revision) -> Severity:
+    """Return the lowest severity of conditions among the nodes that are eligible for a revision, full or not.
+
+    Nodes up to that severity get its tasks, so a condition on every eligible node does not stop the cluster from
+    trying. A node in state UNKNOWN counts: after an election, the first node to reconnect may be the broken one.
+    """
+    lowest = Severity.UNRESPONSIVE
+    for info in infos:
+        node = info.node
+        severity = severity_of(node, revision.task_template.networks)
+        is_active = node.spec.availability is Availability.ACTIVE and not is_lost(node)
+        if severity < lowest and is_active and all(admits(info, revision) for _, admits in _ELIGIBILITY):
+            lowest = severity
+            if not lowest:
+                break
+    return lowest
+
+
 def _host_port(info: NodeInfo, revision: Revision) -> bool:
     return not revision.ports or not any(map(info.uses, host_ports(revision.ports)))
 
@@ -98,6 +137,7 @@ CONSTRAINTS = ("scheduling constraints not satisfied", _constraints)
 PLATFORM = ("unsupported platform", _platform)
 NETWORKS = ("networks not available", _networks)
 POWERS = ("not allowed by the node", _powers)
+CONDITIONS = ("node condition", _conditions)
 HOST_PORT = ("host-mode port already in use", _host_port)
 MAX_REPLICAS = ("max replicas per node limit exceed", _max_replicas)
 
@@ -114,15 +154,25 @@ ALL: tuple[tuple[str, Filter], ...] = (
     POWERS,
     HOST_PORT,
     MAX_REPLICAS,
+    CONDITIONS,
 )
 """In the order in which they are asked for a reason; affinity comes last, as it depends on other nodes as well."""
 
-FIXED = (READY, CONSTRAINTS, PLATFORM, NETWORKS, POWERS)
+_ELIGIBILITY = (CONSTRAINTS, PLATFORM, NETWORKS, POWERS)
+
+FIXED = (READY, *_ELIGIBILITY, CONDITIONS)
 
 
-def refusal(info: NodeInfo, revision: Revision, company: Company | None = None) -> str:
-    """Return why a node cannot take a task of this revision, or "" when it can."""
+def refusal(info: NodeInfo, revision: Revision, company: AffinityFilter | None = None, *, is_tied: bool = False) -> str:
+    """Return why a node cannot take a task of this revision, or "" when it can.
+
+    `is_tied`: the task can run on no other node, so a node that is merely degraded takes it.
+    """
     found = next((reason for reason, admits in ALL if not admits(info, revision)), "")
+    if found == CONDITIONS[0]:
+        if not is_tied or severity_of(info.node, revision.task_template.networks) > Severity.DEGRADED:
+            return f"{found} {condition_type(info, revision)}"
+        found = ""
     if not found and company is not None and not company.admits(info):
         return AFFINITY
     if found == POWERS[0]:
@@ -135,7 +185,7 @@ def admits_by_nature(info: NodeInfo, revision: Revision) -> bool:
     return all(admits(info, revision) for _, admits in FIXED)
 
 
-def has_room(info: NodeInfo, revision: Revision, company: Company | None = None) -> bool:
+def has_room(info: NodeInfo, revision: Revision, company: AffinityFilter | None = None) -> bool:
     """Whether a node that can take such a task has room for another one: the filters that are not `FIXED`."""
     template = revision.task_template
     wanted = template.resources.reservations

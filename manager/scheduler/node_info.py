@@ -4,11 +4,15 @@ Mutable, and changed by nodes.py alone; knows nothing of time but what it is tol
 """
 
 from collections import Counter
-from collections.abc import Container
+from collections.abc import Callable, Container
 from dataclasses import dataclass, field
 
+from msgspec.structs import replace
+
 from pyswarm.manager.scheduler.generic import Pieces
+from pyswarm.manager.scheduler.penalties import Penalties
 from pyswarm.proto.codec.affinity import parse_affinity
+from pyswarm.proto.model.conditions import Severity
 from pyswarm.proto.model.objects import Node, Revision, Task
 from pyswarm.proto.model.resources import NO_RESOURCES, GenericResource, Resources
 from pyswarm.proto.model.spec import PortConfig
@@ -40,6 +44,10 @@ class NodeInfo:
     """The affinities of its tasks that keep others away, which a newcomer must heed as well."""
     encrypted: Container[str] = ()
     """Ids of the networks that are encrypted: one set for all nodes."""
+    tolerated: Callable[[Revision], Severity] = field(default=lambda _: Severity.NONE, compare=False, repr=False)
+    """The severity of node conditions that tasks of a revision must put up with; it depends on the other nodes."""
+    penalties: Penalties = field(default_factory=Penalties, compare=False)
+    """One object for all nodes."""
 
     def take(
         self, service_id: str, revision: Revision, pieces: tuple[GenericResource, ...] = (), *, is_active: bool = True
@@ -77,8 +85,13 @@ class NodeInfo:
             self.host_ports.subtract(host_ports(revision.ports))
 
     def is_failing(self, revision_id: str, now: float) -> bool:
+        if self.penalties.revisions and self.penalties.ranks_last(self.node.id, revision_id, now):
+            return True
         moments = self.failed_at.get(revision_id)
         return moments is not None and len(moments) >= FAILURES_MAX and moments[0] > now - FAILURE_WINDOW_SECONDS
+
+    def has_failed_start(self, revision_id: str, now: float) -> bool:
+        return revision_id in self.penalties.revisions and self.penalties.has_failed(self.node.id, revision_id, now)
 
     def active_of_service(self, service_id: str) -> int:
         """Return how many tasks of a service are here to stay."""
@@ -88,7 +101,7 @@ class NodeInfo:
         """Lower is better: not failing, few tasks of this service, few tasks at all, then by id."""
         return (
             self.is_failing(revision_id, now),
-            self.active_of_service(service_id),
+            self.active_of_service(service_id) + self.has_failed_start(revision_id, now),
             self.active_total,
             self.node.id,
         )
@@ -96,13 +109,19 @@ class NodeInfo:
     @property
     def fullness(self) -> float:
         """The share of the node that is reserved: of CPUs or of memory, whichever is more."""
-        has = self.node.description.resources
+        has = capacity_of(self.node)
         cpus = 1 - self.free.nano_cpus / has.nano_cpus if has.nano_cpus else 0.0
         memory = 1 - self.free.memory_bytes / has.memory_bytes if has.memory_bytes else 0.0
         return max(cpus, memory)
 
     def uses(self, port: tuple[int, str]) -> bool:
         return self.host_ports[port] > 0
+
+
+def capacity_of(node: Node) -> Resources:
+    """Return what tasks may reserve on a node: its allocatable resources, or all of them if it reports none."""
+    total, allocatable = node.description.resources, node.description.allocatable
+    return total if allocatable is None else replace(allocatable, generic=total.generic)
 
 
 def _count_down(counts: dict[str, int], key: str) -> None:

@@ -16,16 +16,20 @@ from msgspec import Struct
 
 from pyswarm.manager.allocator.addresses import AddressTable
 from pyswarm.manager.scheduler.facts import Facts
+from pyswarm.manager.scheduler.filters import lowest_severity
 from pyswarm.manager.scheduler.generic import Pieces
 from pyswarm.manager.scheduler.keepers import Keepers
 from pyswarm.manager.scheduler.meant import Meant
-from pyswarm.manager.scheduler.node_info import FAILURES_MAX, NodeInfo, holds_resources, kept_away_by
+from pyswarm.manager.scheduler.node_info import FAILURES_MAX, NodeInfo, capacity_of, holds_resources, kept_away_by
+from pyswarm.manager.scheduler.penalties import Penalties
 from pyswarm.manager.scheduler.pool import Branches, Pool
 from pyswarm.manager.store.kinds import YES
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.transition import Event
 from pyswarm.manager.tasks.carrying import need_of
+from pyswarm.manager.tasks.conditions import blocking_types
 from pyswarm.proto.codec.powers import powers_of
+from pyswarm.proto.model.conditions import Severity
 from pyswarm.proto.model.objects import Network, Node, Revision, Task
 from pyswarm.proto.model.resources import GenericResource
 
@@ -55,6 +59,10 @@ class NodeTable:
         """Nodes that hold tasks of a service: all others are equal to it, but for how full they are."""
         self.failing: dict[str, set[str]] = {}
         """Nodes where tasks of a revision have failed, by its id."""
+        self.penalties = Penalties()
+        self.impaired: set[str] = set()
+        """Ids of the nodes with a condition that keeps tasks away."""
+        self._tolerated: dict[object, Severity] = {}
         self.keepers_away = Keepers()
         """Who is kept away from which nodes by the tasks there."""
         self.meant = Meant()
@@ -71,8 +79,7 @@ class NodeTable:
         self._packed: dict[object, list[Packed]] = {}
         self._admits: dict[object, Callable[[NodeInfo], bool]] = {}
         """Which nodes belong into the heap of a condition."""
-        for node in seen.nodes():
-            self._read_node(node, seen)
+        self.penalties.replay(seen, [task for node in seen.nodes() for task in self._read_node(node, seen)])
 
     @property
     def facts(self) -> Facts:
@@ -86,6 +93,17 @@ class NodeTable:
         by."""
         template = revision.task_template
         return template.networks and need_of(template.networks, self.encrypted), powers_of(template.container_spec)
+
+    def tolerated(self, revision: Revision) -> Severity:
+        """Return the severity of node conditions that tasks of a revision must put up with."""
+        placement = revision.task_template.placement
+        key = (placement.constraints, placement.platforms, self.need_of(revision))
+        severity = self._tolerated.get(key)
+        if severity is None:
+            node_ids = self.facts.meant(placement.constraints) if placement.constraints else None
+            infos = self.infos.values() if node_ids is None else map(self.infos.__getitem__, node_ids)
+            severity = self._tolerated[key] = lowest_severity(infos, revision)
+        return severity
 
     # -- what the store says
 
@@ -109,6 +127,7 @@ class NodeTable:
 
     def node_removed(self, node_id: str) -> None:
         self._forget_node(node_id)
+        self.penalties.forget_node(node_id)
         self._booked = {task_id: booked for task_id, booked in self._booked.items() if booked.node_id != node_id}
         self._forget_pools()
 
@@ -117,6 +136,11 @@ class NodeTable:
         if new is not None and self.confirm(new):
             return
         self.addresses.task_changed(old, new)
+        if self.penalties.revisions and old is not None:
+            if new is None:
+                self.penalties.record_deletion(old, seen)
+            elif new.status.running_at and not old.status.running_at:
+                self.penalties.record_start(new)
         before = old if old is not None and holds_resources(old) else None
         after = new if new is not None and holds_resources(new) else None
         if before is not None and after is not None and _counts_as(before) == _counts_as(after):
@@ -133,6 +157,7 @@ class NodeTable:
             self._book(after, seen)
         if new is not None and new.state.is_failure and (old is None or not old.state.is_failure):
             self._note_failure(new)
+            self.penalties.record_failure(new, seen)
 
     def confirm(self, task: Task) -> bool:
         """Return whether a task is now what it was booked as: then it has been counted, and is no mere decision."""
@@ -238,28 +263,42 @@ class NodeTable:
     def apart(self, revision: Revision, now: float) -> set[str]:
         """Return the nodes that are not like all others to a revision: its service runs there, or it fails there."""
         # Looked for first: nothing of that is true of most services when their first task is placed.
-        if revision.service_id not in self.nodes_of_service and (not self.failing or revision.id not in self.failing):
+        is_new = revision.service_id not in self.nodes_of_service
+        if is_new and not self.penalties.revisions and (not self.failing or revision.id not in self.failing):
             return set()
         return {*self.nodes_of_service.get(revision.service_id, ()), *self.failing_nodes(revision.id, now)}
 
     def failing_nodes(self, revision_id: str, now: float) -> list[str]:
-        """Return the nodes where this version of a service failed too often lately."""
+        """Return the nodes where this version of a service failed too often lately, or that are penalized for it."""
         failed = self.failing.get(revision_id, ())
-        return [id for id in failed if id in self.infos and self.infos[id].is_failing(revision_id, now)]
+        ids = [id for id in failed if id in self.infos and self.infos[id].is_failing(revision_id, now)]
+        if not self.penalties.revisions:
+            return ids
+        return [
+            id for id in dict.fromkeys((*ids, *self.penalties.penalized_nodes(revision_id, now))) if id in self.infos
+        ]
 
     # -- within
 
-    def _read_node(self, node: Node, seen: Snapshot) -> None:
-        has = node.description.resources
+    def _read_node(self, node: Node, seen: Snapshot) -> list[Task]:
+        """Add a node with its tasks, and return those of them that have failed."""
+        has = capacity_of(node)
         pieces = Pieces(has.generic) if has.generic else None
-        self.infos[node.id] = NodeInfo(node, has, pieces=pieces, encrypted=self.encrypted)
+        self.infos[node.id] = NodeInfo(node, has, pieces=pieces, encrypted=self.encrypted, penalties=self.penalties)
+        if blocking_types(node):
+            self.impaired.add(node.id)
+            self.infos[node.id].tolerated = self.tolerated
+        failures = []
         for task in seen.tasks_of_node(node.id):
             if holds_resources(task):
                 self._book(task, seen)
             elif task.state.is_failure:
                 self._note_failure(task)
+                failures.append(task)
+        return failures
 
     def _forget_node(self, node_id: str) -> None:
+        self.impaired.discard(node_id)
         info = self.infos.pop(node_id, None)
         if info is None:
             return
@@ -278,6 +317,7 @@ class NodeTable:
 
     def _forget_pools(self) -> None:
         self._facts = None
+        self._tolerated.clear()
         self._pools.clear()
         self._branches.clear()
         self._forget_packed()

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from pyswarm.manager.scheduler.company import Company, company_for
 from pyswarm.manager.scheduler.emptiest import Placed, place_emptiest, place_plainly
-from pyswarm.manager.scheduler.filters import explain, means_the_same, refusal
+from pyswarm.manager.scheduler.filters import CONDITIONS, condition_type, explain, means_the_same, refusal
 from pyswarm.manager.scheduler.home import keeps_data, settled_by_data
 from pyswarm.manager.scheduler.nodes import NodeTable
 from pyswarm.manager.scheduler.pack import place_packed
@@ -58,13 +58,16 @@ def schedule(seen: Snapshot, waiting: Iterable[Task], *, now: float, table: Node
         for task, node_id, why_not in place(seen, tasks, revision, table, now, refusals, company):
             if node_id:
                 placed = replace(task, updated_at=now, status=assigned, node_id=node_id)
+                if task.status.node_condition:
+                    # An update's progress deadline does not count the time that it waited for its node to recover.
+                    placed = replace(placed, start_after=max(now, task.start_after))
                 if needs_pieces:
                     placed = replace(placed, assigned_generic=table.pieces_for(task))
                 if networks:
                     placed = replace(placed, addresses=table.addresses.give(task, networks))
                 changes.append(Update(placed))
             elif not means_the_same(task.status.err, why_not):
-                changes.append(Update(_refused(task, why_not, now)))
+                changes.append(Update(_refused(task, why_not, now, _awaited_condition(task, revision, table))))
     return Plan(tuple(changes), why=f"placing {sum(map(len, groups.values()))} tasks")
 
 
@@ -157,7 +160,7 @@ def _check_bound(
 ) -> Iterator[Placed]:
     for task in tasks:
         info = table.infos.get(task.node_id)
-        why_not = refusal(info, revision, company) if info is not None else "its node was removed"
+        why_not = refusal(info, revision, company, is_tied=True) if info is not None else "its node was removed"
         if not why_not and info is not None:
             table.book(task, info, revision)
             if company is not None:
@@ -165,6 +168,13 @@ def _check_bound(
         yield task, "" if why_not else task.node_id, explain(Counter({why_not: 1})) if why_not else ""
 
 
-def _refused(task: Task, why_not: str, now: float) -> Task:
-    status = TaskStatus(state=TaskState.PENDING, timestamp=now, message="waiting for a node", err=why_not)
+def _awaited_condition(task: Task, revision: Revision, table: NodeTable) -> str:
+    """Return the type of the condition, if any, that keeps a task off the one node that it is bound to."""
+    info = table.infos.get(task.node_id) if task.node_id in table.impaired else None
+    is_blocked = info is not None and refusal(info, revision, is_tied=True).startswith(CONDITIONS[0])
+    return condition_type(info, revision) if info is not None and is_blocked else ""
+
+
+def _refused(task: Task, why_not: str, now: float, node_condition: str) -> Task:
+    status = TaskStatus(TaskState.PENDING, now, "waiting for a node", why_not, node_condition=node_condition)
     return replace(observe(task, status, by=Actor.SCHEDULER), updated_at=now)

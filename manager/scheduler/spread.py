@@ -38,16 +38,20 @@ class Spreading:
         self._load: Counter[Path] = Counter()
         for id in table.nodes_of_service.get(revision.service_id, ()):
             self._add(self._branch_of(table.infos[id]), table.infos[id].active_of_service(revision.service_id))
+        for id in table.failing_nodes(revision.id, now):
+            self._add(self._branch_of(table.infos[id]), table.infos[id].has_failed_start(revision.id, now))
         self._apart = table.apart(revision, now)
         self._known: defaultdict[Path, list[Rank]] = defaultdict(list)
         for rank in known_nodes(self._apart, revision, table, now):
             heapq.heappush(self._known[self._branches.branch_of[rank[3]]], rank)
         self._aside: defaultdict[Path, list[int]] = defaultdict(list)
         self._ranking = Ranking(self._branches.pools, self._load_of)
+        self._failing: list[Path] | None = []
+        """Branches set aside because only failing nodes have room there; None once they are all that is left."""
 
     def place(self, task: Task) -> str:
         """Return the task's node, "" when there is none, and book the decision."""
-        while (branch := self._ranking.best()) is not None:
+        while (branch := self._next_branch()) is not None:
             info = best_node(
                 self._branches.pools[branch],
                 self._known[branch],
@@ -59,6 +63,11 @@ class Spreading:
                 self._company,
             )
             if info is None:
+                self._ranking.remove(branch)
+                continue
+            if self._failing is not None and info.is_failing(self._revision.id, self._now):
+                self._know(info, branch)
+                self._failing.append(branch)
                 self._ranking.remove(branch)
                 continue
             self._table.book(task, info, self._revision)
@@ -81,6 +90,15 @@ class Spreading:
         """Let others have the nodes that had no room for this revision."""
         for branch, places in self._aside.items():
             self._branches.pools[branch].put_back(places)
+
+    def _next_branch(self) -> Path | None:
+        branch = self._ranking.best()
+        if branch is None and self._failing:
+            for each in self._failing:
+                self._ranking.add(each)
+            self._failing = None
+            return self._ranking.best()
+        return branch
 
     def _know(self, info: NodeInfo, branch: Path) -> None:
         self._apart.add(info.node.id)

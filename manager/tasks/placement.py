@@ -8,6 +8,7 @@ import ipaddress
 from collections.abc import Iterable, Sequence
 
 from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.manager.tasks.conditions import cannot_have_started
 from pyswarm.proto.codec.constraint import Constraint, parse_constraint
 from pyswarm.proto.model.objects import Node, Task
 from pyswarm.proto.model.spec import Placement
@@ -21,10 +22,15 @@ def is_lost(node: Node | None) -> bool:
 
 def is_being_emptied(seen: Snapshot, tasks: Iterable[Task]) -> bool:
     """Whether one of a slot's tasks that was told to stop may still run: its work must not be done once more."""
-    return any(
-        not t.is_wanted and TaskState.ASSIGNED <= t.state <= TaskState.RUNNING and not is_lost(seen.node(t.node_id))
-        for t in tasks
-    )
+    return any(is_stopping(seen, task) for task in tasks)
+
+
+def is_stopping(snapshot: Snapshot, task: Task) -> bool:
+    """Return whether a task that is no longer wanted may still run. On a node that is lost nobody can tell."""
+    if task.is_wanted or not TaskState.ASSIGNED <= task.state <= TaskState.RUNNING:
+        return False
+    node = snapshot.node(task.node_id)
+    return not is_lost(node) and not cannot_have_started(task, node)
 
 
 def is_drained(node: Node) -> bool:

@@ -29,6 +29,7 @@ from pyswarm.proto.errors import (
 CODE_KEY: Final = "pyswarm-code"
 REMEDY_KEY: Final = "pyswarm-remedy-bin"
 LEADER_KEY: Final = "pyswarm-leader"
+NODE_CONDITION_KEY: Final = "pyswarm-node-condition"
 
 UNAUTHENTICATED: Final = 16
 """A caller without an identity; reaches people as `PermissionDenied`."""
@@ -88,7 +89,10 @@ def from_status(code: int, details: str, metadata: Mapping[str, str | bytes]) ->
     remedy = _text(metadata[REMEDY_KEY]) if REMEDY_KEY in metadata else None
     if issubclass(cls, NotLeader):
         return cls(message, leader=_text(metadata.get(LEADER_KEY, "")), remedy=remedy)
-    return cls(message, remedy=remedy)
+    error = cls(message, remedy=remedy)
+    if NODE_CONDITION_KEY in metadata:
+        error.node_condition = _text(metadata[NODE_CONDITION_KEY])
+    return error
 
 
 @cache

@@ -20,7 +20,8 @@ import grpc.aio
 import msgspec
 
 from pyswarm.proto.clock import SYSTEM_CLOCK, Clock
-from pyswarm.proto.codec.errors import to_status
+from pyswarm.proto.codec.errors import NODE_CONDITION_KEY, to_status
+from pyswarm.proto.codec.node_faults import node_condition_of
 from pyswarm.proto.errors import (
     MAKE_ROOM,
     FailedPrecondition,
@@ -105,7 +106,7 @@ class Gate(grpc.aio.ServerInterceptor):  # type: ignore[type-arg]
             return check
 
         async def failed(context: Any, error: Exception) -> None:
-            await _abort(method, context, error)
+            await _abort(method, context, error, is_local=self._door is Door.LOCAL)
 
         return wrap(handler, before=before, failed=failed)
 
@@ -210,13 +211,17 @@ def _unforeseen(method: str, error: Exception) -> SwarmError:
     return Internal(f"{type(error).__name__} in {method}: {error}")
 
 
-async def _abort(method: str, context: Any, error: Exception) -> None:
+async def _abort(method: str, context: Any, error: Exception, *, is_local: bool) -> None:
     if isinstance(error, grpc.aio.AbortError):
         raise error
+    # A caller on another node must not take this node's full disk for its own.
+    node_condition = node_condition_of(error) if is_local else ""
     if not isinstance(error, SwarmError):
         log.exception("call failed", method=method)
         error = _unforeseen(method, error)
     code, details, metadata = to_status(error)
+    if node_condition:
+        metadata += ((NODE_CONDITION_KEY, node_condition),)
     await context.abort(STATUS_CODES[code], details, metadata)
 
 

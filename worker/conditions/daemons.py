@@ -1,0 +1,46 @@
+"""Decide which conditions follow from the state of this node's daemons (pure)."""
+
+from collections.abc import Iterator, Mapping
+from pathlib import Path
+from typing import Any, Final
+
+from pyswarm.proto.model.conditions import DAEMON_DEGRADED, DAEMON_UNRESPONSIVE, DNS_UNAVAILABLE, NodeCondition
+
+RUNTIME: Final = "pyswarm-runtime"
+WORKER: Final = "pyswarm-worker"
+DNS_SERVER: Final = "pyswarm-names"
+
+_SUPERVISOR_DOWN: Final = NodeCondition(
+    DAEMON_DEGRADED,
+    "pyswarmd does not respond, so daemons that fail are not restarted",
+    "Run `systemctl restart pyswarmd` on that node; containers keep running.",
+)
+
+
+def runtime_condition(status: Mapping[str, Any] | None, logs: Path) -> NodeCondition:
+    """Return the condition for a runtime that does not answer the worker. `status` is pyswarmd's, if it answers."""
+    entry = next((each for each in _daemons(status) if each["name"] == RUNTIME), {})
+    return _condition(DAEMON_UNRESPONSIVE, RUNTIME, entry.get("says", ""), logs)
+
+
+def supervisor_conditions(status: Mapping[str, Any] | None, logs: Path) -> Iterator[NodeCondition]:
+    """Yield the conditions of pyswarmd, and of the daemons that only it checks."""
+    if status is None:
+        yield _SUPERVISOR_DOWN
+    for entry in _daemons(status):
+        # An older pyswarmd does not check whether daemons respond.
+        is_healthy = entry["running"] and entry.get("responding", True) and not entry.get("says")
+        if not is_healthy and entry["name"] not in (RUNTIME, WORKER):
+            type = DNS_UNAVAILABLE if entry["name"] == DNS_SERVER else DAEMON_DEGRADED
+            yield _condition(type, entry["name"], entry.get("says", ""), logs)
+
+
+def _daemons(status: Mapping[str, Any] | None) -> list[Mapping[str, Any]]:
+    return [] if status is None else status.get("daemons") or []
+
+
+def _condition(type: str, daemon: str, last_words: str, logs: Path) -> NodeCondition:
+    reason, _, remedy = last_words.partition("\n")
+    message = f"{daemon} cannot start: {reason}" if reason else f"{daemon} does not respond"
+    default_remedy = f"pyswarmd restarts it. If the condition stays, read {logs / daemon}.log on that node."
+    return NodeCondition(type, message, remedy or default_remedy)

@@ -1,0 +1,105 @@
+"""Find tasks whose container has ended while the runtime cannot report it.
+
+Otherwise they would count as running, and not be replaced, for as long as the runtime hangs or fails to start. The
+agent's own record of each task is left alone; it catches up once the runtime is back.
+"""
+
+import asyncio
+import os
+from collections.abc import Callable, Iterable
+from functools import partial
+from pathlib import Path
+
+import msgspec
+from msgspec.structs import replace
+
+from pyswarm.proto.log import get_logger
+from pyswarm.proto.model.conditions import DAEMON_UNRESPONSIVE, NodeCondition
+from pyswarm.proto.model.objects import TaskStatus
+from pyswarm.proto.model.states import RestartCondition, TaskState
+from pyswarm.proto.own_thread import in_own_thread
+from pyswarm.worker.agent.journal import Accepted, Journal
+from pyswarm.worker.agent.reporter import Reporter
+from pyswarm.worker.conditions.monitor import INTERVAL_SECONDS
+
+log = get_logger(__name__)
+
+
+class _ExitRecord(msgspec.Struct, frozen=True):
+    """The runtime's `exit.json`, which its spawner process writes. `status` is a wait status."""
+
+    status: int
+
+
+async def report_exits(
+    journal: Journal, reporter: Reporter, containers: Path, conditions: Callable[[], tuple[NodeCondition, ...]]
+) -> None:
+    """Report ended tasks whenever the runtime is unresponsive. Runs until cancelled.
+
+    Reports are repeated, because a session may end at any time; the managers ignore those that they already have.
+    """
+    while True:
+        await asyncio.sleep(INTERVAL_SECONDS)
+        if any(condition.type == DAEMON_UNRESPONSIVE for condition in conditions()):
+            try:
+                statuses = await in_own_thread(partial(ended_tasks, journal.load(), containers), name="exit-probe")
+            except (OSError, RuntimeError) as error:
+                log.warning("failed to check which containers are still running", reason=error)
+                continue
+            for task_id, status in statuses.items():
+                reporter.report(task_id, status)
+
+
+def ended_tasks(tasks: Iterable[Accepted], containers: Path, proc: Path = Path("/proc")) -> dict[str, TaskStatus]:
+    """Return the final status of each task that is known to have ended, by task id."""
+    statuses: dict[str, TaskStatus] = {}
+    for accepted in tasks:
+        task_id, status = accepted.task.id, accepted.status
+        container = status.container_status
+        if status.state.is_terminal:
+            statuses[task_id] = status
+        elif status.state is TaskState.RUNNING and container is not None and container.pid:
+            if _is_alive(proc / str(container.pid), task_id):
+                continue
+            if (final := final_status(accepted, _exit_code(containers / task_id))) is not None:
+                statuses[task_id] = final
+    return statuses
+
+
+def final_status(accepted: Accepted, exit_code: int | None) -> TaskStatus | None:
+    """Return the status of a task whose process is gone; None if that depends on an exit code that is unknown."""
+    status = replace(accepted.status, is_shut=False)
+    if exit_code is not None and status.container_status is not None:
+        status = replace(status, container_status=replace(status.container_status, exit_code=exit_code))
+    if not accepted.task.is_wanted:
+        return replace(status, state=TaskState.SHUTDOWN, message="shutdown", err="")
+    if exit_code == 0:
+        return replace(status, state=TaskState.COMPLETE, message="finished", err="")
+    if exit_code is not None:
+        return replace(status, state=TaskState.FAILED, message="failed", err=f"task: non-zero exit ({exit_code})")
+    is_job = accepted.task.desired_state is TaskState.COMPLETE
+    if is_job or accepted.spec.restart_policy.condition is RestartCondition.NONE:
+        return None
+    error = "the container ended while pyswarm-runtime did not respond; its exit code is unknown"
+    return replace(status, state=TaskState.FAILED, message="failed", err=error)
+
+
+def _is_alive(process: Path, task_id: str) -> bool:
+    try:
+        # After a reboot the pid may belong to another process, but not in a cgroup named after the task.
+        if task_id.encode() not in (process / "cgroup").read_bytes():
+            return False
+        fields = (process / "stat").read_bytes().rpartition(b")")[2].split()
+    except (FileNotFoundError, ProcessLookupError):
+        return False
+    # A process whose first thread has exited shows as a zombie while its other threads run.
+    state, threads = fields[0], int(fields[17])
+    return state != b"Z" or threads > 1
+
+
+def _exit_code(directory: Path) -> int | None:
+    try:
+        record = msgspec.json.decode((directory / "exit.json").read_bytes(), type=_ExitRecord)
+    except (OSError, msgspec.DecodeError):
+        return None
+    return 128 + os.WTERMSIG(record.status) if os.WIFSIGNALED(record.status) else os.WEXITSTATUS(record.status)
