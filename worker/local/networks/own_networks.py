@@ -36,6 +36,7 @@ from pyswarm.worker.local.networks.starting import (
 )
 from pyswarm.worker.local.networks.subnets import named_address
 from pyswarm.worker.local.networks.wishes import OF_CONTAINER
+from pyswarm.worker.local.shared_containers import joinable
 from pyswarm.worker.network.looking import keep_looking
 from pyswarm.worker.network.machine.joining import Joining
 from pyswarm.worker.network.own.presence import Presence
@@ -189,7 +190,7 @@ class OwnNetworks:
     async def way_to(self, id: str) -> tuple[str, socket.socket]:
         """Return the address at which a container's program is asked how it is, and a TCP socket that reaches it."""
         async with self.standing.turn() as network:
-            return await way_into(shared(id, network.own.present.values()), network)
+            return await way_into(shared(id, joinable(network)), network)
 
     # -- what is told
 
@@ -260,7 +261,7 @@ class OwnNetworks:
         text = spec.endpoints[0].network
         async with self.standing.turn() as network:
             if text.startswith(OF_CONTAINER):
-                other = shared(text, network.own.present.values())
+                other = shared(text, joinable(network))
                 await network.own.put(Presence(id, spec.name, alone_on=OF_CONTAINER + other.id))
                 return replace(joined_as(other, network), shares_with=other.id)
             made = await network.own.put(Presence(id, spec.name, alone_on=text, joining=Joining(link="")))
