@@ -280,7 +280,7 @@ class _Pass:
             self.reasons.append(step.why)
         if step.service.spec_version != self.service.spec_version:
             return  # a rollback has just begun: the next decision works with its spec
-        room = Room(self.seen, self.service)
+        room = Room(self.seen, self.service, self.conditions)
         for slot in self._slots().values():
             if len(slot.live) < 2:
                 continue

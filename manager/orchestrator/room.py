@@ -8,6 +8,7 @@ updated stop-first. A task that would not fit either way is left waiting: stoppi
 from pyswarm.manager.allocator.addresses import lacks_address
 from pyswarm.manager.allocator.hosts import no_address_on
 from pyswarm.manager.allocator.users import networks_of
+from pyswarm.manager.orchestrator.node_conditions import ConditionPolicy
 from pyswarm.manager.orchestrator.slots import Slot
 from pyswarm.manager.scheduler.filters import admits_by_nature, has_room
 from pyswarm.manager.scheduler.node_info import holds_resources
@@ -20,7 +21,8 @@ from pyswarm.proto.model.states import TaskState
 class Room:
     """What a service's slots would have without their old tasks. A node is counted once, whoever asks."""
 
-    def __init__(self, seen: Snapshot, service: Service) -> None:
+    def __init__(self, seen: Snapshot, service: Service, conditions: ConditionPolicy) -> None:
+        self._conditions = conditions
         self._seen = seen
         self._service = service
         self._table = NodeTable(Snapshot.of(version=1))
@@ -52,6 +54,7 @@ class Room:
         if node.id not in self._table.infos:
             self._table.node_changed(node, self._seen)
         info = self._table.infos[node.id]
+        info.tolerated = self._conditions.tolerated  # the table here does not hold all nodes
         if not admits_by_nature(info, revision):
             return False
         if not holds_resources(old):

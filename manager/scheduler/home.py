@@ -143,11 +143,11 @@ def _why_not(
     leaving = last is not None and holds_resources(last) and not last.is_wanted
     old = seen.revision_of(last) if last is not None and leaving else None
     if last is None or old is None:
-        why_not = refusal(info, revision, company)
+        why_not = refusal(info, revision, company, is_tied=True)
     else:
         # It was told to stop, and the new one starts only then: in the room that it leaves.
         table.lift(last, old)
-        why_not = refusal(info, revision, company)
+        why_not = refusal(info, revision, company, is_tied=True)
         table.put_back(last, old)
     if not why_not and leaving and task.desired_state >= TaskState.RUNNING:
         # It was given up with its node, and may run on there: never two at once with the same data.

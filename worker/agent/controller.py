@@ -8,6 +8,7 @@ import asyncio
 from collections.abc import Sequence
 
 from pyswarm.proto.codec.image_keeping import IMAGE_REMARK
+from pyswarm.proto.codec.node_faults import node_condition_of
 from pyswarm.proto.errors import NotFound, SwarmError, Unavailable
 from pyswarm.proto.log import get_logger
 from pyswarm.proto.model.objects import TaskStatus
@@ -124,9 +125,9 @@ class TaskController:
                 await asyncio.sleep(RETRY_SECONDS)
                 self._woken.set()
             except SwarmError as error:
-                await self._fail(error.message)
+                await self._fail(error.message, node_condition_of(error))
             except OSError as error:
-                await self._fail(f"the node: {error}")
+                await self._fail(f"the node: {error}", node_condition_of(error))
 
     async def _step(self, group: asyncio.TaskGroup) -> bool:
         """Do one step; return whether there may be another one at once."""
@@ -241,13 +242,13 @@ class TaskController:
         await self._at.network.unpublish(self.task_id)
         self._note(*final_status(container, was_asked=was_asked))
 
-    async def _fail(self, why: str) -> None:
+    async def _fail(self, why: str, node_condition: str) -> None:
         """What failed before it ran is REJECTED, what failed after is FAILED. Nothing of it goes on running."""
         if not self._record.state.is_terminal:
             self._health.end()
             await self._stop_what_runs()
             rejected = self._record.state < TaskState.STARTING
-            self._note(TaskState.REJECTED if rejected else TaskState.FAILED, "failed", why)
+            self._note(TaskState.REJECTED if rejected else TaskState.FAILED, "failed", why, node_condition)
         else:
             log.error("what a task has left cannot be removed yet", task=self.task_id, reason=why)
             await asyncio.sleep(RETRY_SECONDS)
@@ -281,8 +282,8 @@ class TaskController:
         if self._record.state in (TaskState.PREPARING, TaskState.STARTING) and self.status.err != why:
             self._note(self._record.state, self.status.message, why)
 
-    def _note(self, state: TaskState, message: str, err: str = "") -> None:
-        self._record.note(state, message, err, container=self._container.seen)
+    def _note(self, state: TaskState, message: str, err: str = "", node_condition: str = "") -> None:
+        self._record.note(state, message, err, container=self._container.seen, node_condition=node_condition)
         if state.is_terminal:
             self._health.end()
             self._is_over.set()

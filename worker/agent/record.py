@@ -57,7 +57,9 @@ class TaskRecord:
         """Want something of the task that managers have not asked for. It is remembered with its next state."""
         self.accepted = replace(self.accepted, task=replace(self.accepted.task, desired_state=desired))
 
-    def note(self, state: TaskState, message: str, err: str = "", *, container: pb.Container | None) -> None:
+    def note(
+        self, state: TaskState, message: str, err: str = "", *, container: pb.Container | None, node_condition: str = ""
+    ) -> None:
         """Record a state, then report it.
 
         Raises OSError when one that the container's start depends on cannot be remembered: then it is not begun.
@@ -70,6 +72,7 @@ class TaskRecord:
             err=err,
             container_status=_told_of(container),
             is_shut=self.accepted.is_shut and state is TaskState.RUNNING,
+            node_condition=node_condition,
         )
         if state <= TaskState.STARTING:
             self._journal.write(replace(self.accepted, status=status))

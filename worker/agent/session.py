@@ -209,6 +209,7 @@ class Sessions:
         async with asyncio.TaskGroup() as group:
             group.create_task(self._heartbeats(stream), name="heartbeats")
             group.create_task(self._assignments(stream, talk, group), name="assignments")
+            group.create_task(self._report_all_statuses(), name="all-statuses")
             group.create_task(self._reports(stream), name="reports")
             group.create_task(self._news(stream), name="news")
             try:
@@ -275,9 +276,12 @@ class Sessions:
             receipt = sequence if message.wants_receipt else 0
             talk.heard(group, has_place=told.networks.place is not None, receipt=receipt)
 
-    async def _reports(self, stream: SessionStream) -> None:
+    async def _report_all_statuses(self) -> None:
         await self._agent.resumed()
         self._reporter.give_back(self._agent.statuses())
+
+    async def _reports(self, stream: SessionStream) -> None:
+        """Send reports, also before the agent has resumed: tasks may end while the runtime cannot start."""
         while True:
             taken = await self._reporter.take()
             try:
