@@ -13,6 +13,7 @@ from pyswarm.proto.errors import MAKE_ROOM
 from pyswarm.proto.model.conditions import (
     DISK_FULL,
     DISK_READ_ONLY,
+    DISK_UNRESPONSIVE,
     INODES_EXHAUSTED,
     MEMORY_PRESSURE,
     PID_PRESSURE,
@@ -74,6 +75,11 @@ def disk_conditions(disks: Iterable[DiskSample], active: Container[str] = ()) ->
         lacks_space = _is_low(disk.space, disk.bytes_min, is_active=DISK_FULL in active)
         if lacks_space or (disk.is_out_of_space and not lacks_inodes):
             yield NodeCondition(DISK_FULL, f"the file system of {disk.path} is full", MAKE_ROOM)
+
+
+def disk_unresponsive(directory: str) -> NodeCondition:
+    remedy = "Check `dmesg` on that node for I/O errors, and whether the file system is frozen or offline."
+    return NodeCondition(DISK_UNRESPONSIVE, f"a file system below {directory} does not respond", remedy)
 
 
 def memory_conditions(samples: Iterable[LimitSample], active: Container[str] = ()) -> Iterator[NodeCondition]:

@@ -33,7 +33,7 @@ from pyswarm.cli.noun import Noun
 from pyswarm.cli.records import TaskList
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.cli.view.filters import keep_nodes
-from pyswarm.cli.view.nodes import NODE_COLUMNS, node_pretty, node_row, trouble_warnings
+from pyswarm.cli.view.nodes import node_columns, node_pretty, node_row, trouble_warnings
 from pyswarm.proto.addresses import advertise_address, machine_addresses
 from pyswarm.proto.codec.docker.cluster.node_json import node_json
 from pyswarm.proto.errors import NotFound, SwarmError
@@ -63,7 +63,7 @@ def list_nodes(settings: Settings, filters: Sequence[str], format_: str, quiet: 
             return (await client.info()).node_id, keep_nodes(await client.nodes(), wanted)
 
     self_id, nodes = run(find())
-    echo_list([node_row(n, self_id=self_id) for n in nodes], NODE_COLUMNS, format_=format_, quiet=quiet)
+    echo_list([node_row(n, self_id=self_id) for n in nodes], node_columns(nodes), format_=format_, quiet=quiet)
     warn_of(trouble_warnings(nodes))
 
 

@@ -6,6 +6,8 @@ from typing import Literal, NamedTuple
 
 from msgspec import Struct
 
+from pyswarm.proto.model.conditions import NodeCondition
+
 Level = Literal["ok", "note", "warning", "error"]
 
 
@@ -100,6 +102,7 @@ class Standing(Struct, frozen=True, kw_only=True):
     data_path_port: int
     troubles: tuple[Trouble, ...] = ()
     lacks: str = ""
+    conditions: tuple[NodeCondition, ...] = ()
 
 
 class Node(Struct, frozen=True, kw_only=True):
@@ -113,6 +116,8 @@ class Node(Struct, frozen=True, kw_only=True):
     is_locked: bool = False
     troubles: tuple[Trouble, ...] = ()
     standing: Standing | None = None
+    conditions: tuple[NodeCondition, ...] = ()
+    """What this command's own probes found."""
 
 
 class Facts(Struct, frozen=True, kw_only=True):
@@ -122,3 +127,5 @@ class Facts(Struct, frozen=True, kw_only=True):
     raft_port: int
     layers_port: int
     ways: tuple[Way, ...] = ()
+    other_nodes: tuple[tuple[str, NodeCondition], ...] = ()
+    """On a manager: the conditions of the other nodes, each with the node's name."""

@@ -8,11 +8,14 @@ from msgspec.structs import replace
 
 from pyswarm.cli.client.joining import is_unknown_call
 from pyswarm.cli.client.supervisor import ask
+from pyswarm.cli.doctor.conditions import other_nodes_conditions, probe_node
 from pyswarm.cli.doctor.facts import Facts, Node, Standing, Trouble
 from pyswarm.cli.doctor.look_machine import look_at_machine
 from pyswarm.cli.doctor.look_ways import ANSWER_SECONDS, look_at_way
 from pyswarm.cli.settings import Settings
+from pyswarm.proto.codec.messages import from_message
 from pyswarm.proto.errors import FailedPrecondition, NoLeader, NotFound, PermissionDenied, SwarmError
+from pyswarm.proto.model.conditions import NodeCondition
 from pyswarm.proto.model.networks import DEFAULT_DATA_PATH_PORT
 from pyswarm.proto.model.states import NodeState
 from pyswarm.proto.node_record import NodeRecord, read_node_record
@@ -27,6 +30,10 @@ async def gather_facts(settings: Settings, remotes: Sequence[str], *, data_path_
     # First: the probes' own sockets are no neighbour's.
     machine = look_at_machine(settings.paths)
     record, node = await _node(settings)
+    if machine.is_root:
+        has_runtime = (node.daemons or {}).get("pyswarm-runtime", False)
+        node = replace(node, conditions=await probe_node(settings.paths, has_runtime=has_runtime))
+    others = await other_nodes_conditions(settings, record.node_id) if record is not None and record.is_manager else ()
     port = data_path_port or (node.standing and node.standing.data_path_port) or DEFAULT_DATA_PATH_PORT
     if record is not None and not remotes:
         remotes = [manager.addr for manager in record.managers if manager.node_id != record.node_id]
@@ -34,7 +41,13 @@ async def gather_facts(settings: Settings, remotes: Sequence[str], *, data_path_
         *(look_at_way(remote, data_path_port=port, with_raft=node.role != "worker") for remote in remotes)
     )
     return Facts(
-        machine=machine, node=node, data_path_port=port, raft_port=RAFT_PORT, layers_port=LAYERS_PORT, ways=tuple(ways)
+        machine=machine,
+        node=node,
+        data_path_port=port,
+        raft_port=RAFT_PORT,
+        layers_port=LAYERS_PORT,
+        ways=tuple(ways),
+        other_nodes=others,
     )
 
 
@@ -64,6 +77,13 @@ async def _with_daemons(settings: Settings, node: Node) -> Node:
         return node
     daemons, trouble = status.get("daemons") or (), status.get("trouble") or {}
     troubles = [Trouble(*each["says"].partition("\n")[::2]) for each in daemons if each.get("says")]
+    troubles += [
+        Trouble(
+            f"{each['name']} does not respond", f"pyswarmd restarts it. See {settings.paths.logs / each['name']}.log."
+        )
+        for each in daemons
+        if each["running"] and not each.get("responding", True) and not each.get("says")
+    ]
     troubles += [Trouble(trouble["message"], trouble["remedy"])] if trouble.get("message") else []
     return replace(
         node,
@@ -93,6 +113,7 @@ async def _standing(paths: NodePaths, manager: str) -> Standing | Trouble | None
         data_path_port=told.data_path_port,
         troubles=tuple(Trouble(each.what, each.remedy) for each in told.status.network_troubles),
         lacks=told.description.data_path.lacks,
+        conditions=tuple(from_message(each, NodeCondition) for each in told.status.conditions),
     )
 
 

@@ -30,12 +30,22 @@ def node_findings(facts: Facts) -> Iterator[Finding]:
     yield from found or [Finding("node", "ok", f"a {node.role}" if node.role else "not part of a cluster")]
     if node.role and machine.starts_at_boot is False:
         yield Finding("boot", "warning", "this node does not come back after a boot", "`systemctl enable pyswarmd`")
+    yield from _conditions(facts)
     yield from _address(facts)
     if node.standing is not None:
         yield from (Finding("data-path", "error", *trouble) for trouble in node.standing.troubles)
         if node.standing.lacks:
             message = f"this node cannot be on overlay networks: {node.standing.lacks}"
             yield Finding("data-path", "warning", message, "Boot the distribution's own kernel.")
+
+
+def _conditions(facts: Facts) -> Iterator[Finding]:
+    stored = facts.node.standing.conditions if facts.node.standing is not None else ()
+    own = {condition.type: condition for condition in (*reversed(facts.node.conditions), *stored)}
+    findings = [Finding("conditions", "error", own[type].summary, own[type].remedy) for type in sorted(own)]
+    for name, condition in facts.other_nodes:
+        findings.append(Finding("conditions", "error", f"node {name}: {condition.summary}", condition.remedy))
+    yield from findings or [Finding("conditions", "ok", "no node condition was found")]
 
 
 def _address(facts: Facts) -> Iterator[Finding]:

@@ -8,6 +8,7 @@ from pyswarm.proto.codec.generic_resources import as_text
 from pyswarm.proto.codec.units import format_bytes, format_nano_cpus
 from pyswarm.proto.model.networks import DataPath
 from pyswarm.proto.model.objects import Node
+from pyswarm.proto.model.resources import Resources
 from pyswarm.proto.model.states import NodeState, Reachability
 
 NODE_COLUMNS = (
@@ -21,6 +22,12 @@ NODE_COLUMNS = (
 _TROUBLES_SHOWN = 10
 
 
+def node_columns(nodes: Sequence[Node]) -> tuple[Column, ...]:
+    """Return Docker's columns, and a last one for conditions if a node has any."""
+    has_conditions = any(node.status.conditions for node in nodes)
+    return (*NODE_COLUMNS, column("CONDITIONS", "Conditions")) if has_conditions else NODE_COLUMNS
+
+
 def node_row(node: Node, *, self_id: str) -> Row:
     """Return the node as a row; `self_id` is the node that answered."""
     return {
@@ -32,6 +39,7 @@ def node_row(node: Node, *, self_id: str) -> Row:
         "EngineVersion": node.description.engine_version,
         "Self": node.id == self_id,
         "TLSStatus": "Ready",
+        "Conditions": ",".join(condition.type for condition in node.status.conditions),
     }
 
 
@@ -47,7 +55,7 @@ def manager_status(node: Node) -> str:
 
 def node_pretty(node: Node) -> str:
     """Return one node for people."""
-    description, resources, status = node.description, node.description.resources, node.status
+    description, status = node.description, node.status
     manager = node.manager_status
     return render_facts(
         [
@@ -65,6 +73,7 @@ def node_pretty(node: Node) -> str:
                     "Address": status.addr,
                 },
             ),
+            ("Conditions", [f"{each.with_remedy} (since {rfc3339(each.since)})" for each in status.conditions]),
             (
                 "Manager Status",
                 {
@@ -79,15 +88,8 @@ def node_pretty(node: Node) -> str:
                 "Platform",
                 {"Operating System": description.platform.os, "Architecture": description.platform.architecture},
             ),
-            (
-                "Resources",
-                {
-                    "CPUs": format_nano_cpus(resources.nano_cpus),
-                    "Memory": format_bytes(resources.memory_bytes),
-                    "Processes": str(resources.pids or ""),
-                    "Generic": ", ".join(map(as_text, resources.generic)),
-                },
-            ),
+            ("Resources", _resources(description.resources)),
+            ("Allocatable", {} if description.allocatable is None else _resources(description.allocatable)),
             ("Data Path", _data_path(description.data_path)),
             ("Network Troubles", network_troubles(node)),
             ("Engine Version", description.engine_version),
@@ -97,9 +99,10 @@ def node_pretty(node: Node) -> str:
 
 
 def trouble_warnings(nodes: Sequence[Node]) -> list[str]:
-    """Return the troubles of nodes that are ready: those of others may be long past. A few, where all have some."""
+    """Return the first few conditions and network problems, with remedies. The latter only of ready nodes."""
     ready = [node for node in nodes if node.status.state is NodeState.READY]
-    told = [f"{node.description.hostname}: {text}" for node in ready for text in network_troubles(node)]
+    told = [f"{node.description.hostname}: {each.with_remedy}" for node in nodes for each in node.status.conditions]
+    told += [f"{node.description.hostname}: {text}" for node in ready for text in network_troubles(node)]
     more = len(told) - _TROUBLES_SHOWN
     return told if more <= 0 else [*told[:_TROUBLES_SHOWN], f"and {more} more: `pyswarm node inspect` has each node's"]
 
@@ -107,6 +110,15 @@ def trouble_warnings(nodes: Sequence[Node]) -> list[str]:
 def network_troubles(node: Node) -> list[str]:
     """Return what the node says keeps packets from their way, each with what helps."""
     return [f"{each.what.rstrip('.')}. {each.remedy}".rstrip() for each in node.status.network_troubles]
+
+
+def _resources(resources: Resources) -> dict[str, str]:
+    return {
+        "CPUs": format_nano_cpus(resources.nano_cpus),
+        "Memory": format_bytes(resources.memory_bytes),
+        "Processes": str(resources.pids or ""),
+        "Generic": ", ".join(map(as_text, resources.generic)),
+    }
 
 
 def _data_path(path: DataPath | None) -> dict[str, str]:

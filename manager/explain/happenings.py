@@ -8,6 +8,7 @@ from collections.abc import Iterator, Mapping, Sequence
 
 from msgspec import Struct
 
+from pyswarm.manager.explain.conditions import condition_changes
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.transition import Event
 from pyswarm.proto.model.networks import OVERLAY
@@ -42,7 +43,24 @@ def happenings(events: Sequence[Event], seen: Snapshot) -> list[Happening]:
     """Return what the events of one commit mean; `seen` is the view after it."""
     # What goes with its service in one commit is still to be called by its name.
     gone = {e.object.service_id: e.object.service_name for e in events if isinstance(e.object, Revision)}
-    return [found for event in events if (found := _happening(event, seen, gone)) is not None]
+    result: list[Happening] = []
+    for event in events:
+        if (happening := _happening(event, seen, gone)) is not None:
+            result.append(happening)
+        if isinstance(event.object, Node) and isinstance(event.old, Node) and event.action == "update":
+            result += _condition_events(event.old, event.object)
+    return result
+
+
+def _condition_events(old: Node, new: Node) -> Iterator[Happening]:
+    """Yield a `node update` for each condition that was raised or cleared."""
+    name = new.description.hostname or new.id
+    raised, cleared = condition_changes(old, new)
+    for each in raised:
+        attributes = {"name": name, "condition.raised": each.type, "message": each.message, "remedy": each.remedy}
+        yield Happening("node", "update", new.id, attributes)
+    for each in cleared:
+        yield Happening("node", "update", new.id, {"name": name, "condition.cleared": each.type})
 
 
 def _happening(event: Event, seen: Snapshot, gone: Mapping[str, str]) -> Happening | None:

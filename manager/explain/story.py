@@ -8,6 +8,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 
 from msgspec import Struct
 
+from pyswarm.manager.explain.conditions import condition_changes
 from pyswarm.manager.store.transition import Event
 from pyswarm.proto.model.objects import Node, Object, Service, Task
 from pyswarm.proto.model.states import TaskState
@@ -92,6 +93,9 @@ def _node_steps(version: int, new: Node, old: Node | None) -> Iterator[StoryStep
         return
     if old.status.state != new.status.state:
         yield StoryStep(version, at, _word(new.status.state), new.status.message)
+    raised, cleared = condition_changes(old, new)
+    yield from (StoryStep(version, at, f"condition {each.type} raised", each.message) for each in raised)
+    yield from (StoryStep(version, at, f"condition {each.type} cleared") for each in cleared)
     if old.spec.availability != new.spec.availability:
         yield StoryStep(version, at, f"availability {_word(new.spec.availability)}", "the operator changed it")
     if old.role != new.role:

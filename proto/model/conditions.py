@@ -70,3 +70,7 @@ class NodeCondition(Struct, frozen=True, omit_defaults=True, gc=False):
     @property
     def summary(self) -> str:
         return f"{self.type}: {self.message}"
+
+    @property
+    def with_remedy(self) -> str:
+        return f"{self.summary.rstrip('.')}. {self.remedy}".rstrip()

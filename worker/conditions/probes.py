@@ -7,10 +7,10 @@ from functools import partial
 from typing import Any, Final
 
 from pyswarm.proto.errors import SwarmError
-from pyswarm.proto.model.conditions import DISK_UNRESPONSIVE, PID_PRESSURE, NodeCondition
+from pyswarm.proto.model.conditions import PID_PRESSURE, NodeCondition
 from pyswarm.proto.own_thread import in_own_thread
 from pyswarm.proto.paths import NodePaths
-from pyswarm.proto.resource_pressure import disk_conditions, memory_conditions, pid_conditions
+from pyswarm.proto.resource_pressure import disk_conditions, disk_unresponsive, memory_conditions, pid_conditions
 from pyswarm.proto.resource_probes import container_cgroups, sample_disks, sample_memory, sample_pids
 from pyswarm.proto.supervisor_client import request_supervisor
 from pyswarm.worker.conditions.daemons import runtime_condition, supervisor_conditions
@@ -42,7 +42,7 @@ class NodeProbes:
         return (
             Probe("runtime", self._check_runtime, self._runtime_is_down),
             Probe("supervisor", self._check_supervisor, lambda: tuple(supervisor_conditions(None, self._paths.logs))),
-            Probe("disks", self._check_disks, self._disk_hangs),
+            Probe("disks", self._check_disks, lambda: (disk_unresponsive(str(self._paths.state)),)),
             Probe("pressure", self._check_pressure),
             Probe("network", self._check_network),
         )
@@ -77,11 +77,6 @@ class NodeProbes:
         if try_writing and not findings:
             self._next_write_test_at = now + WRITE_TEST_SECONDS
         return findings
-
-    def _disk_hangs(self) -> Findings:
-        message = f"a file system below {self._paths.state} does not respond"
-        remedy = "Check `dmesg` on that node for I/O errors, and whether the file system is frozen or offline."
-        return (NodeCondition(DISK_UNRESPONSIVE, message, remedy),)
 
     async def _check_pressure(self, active: set[str]) -> Findings:
         # No thread: these are kernel counters, and a node that is out of pids could not start one.

@@ -2,7 +2,7 @@
 
 from pyswarm.proto.codec.docker.cluster.forms import Json, meta_json, without_empty
 from pyswarm.proto.codec.docker.cluster.template_json import resources_json
-from pyswarm.proto.codec.docker.times import nanoseconds
+from pyswarm.proto.codec.docker.times import nanoseconds, rfc3339_micros
 from pyswarm.proto.model.objects import Node
 from pyswarm.proto.model.spec import (
     DRAIN_TIMEOUT_SECONDS,
@@ -12,6 +12,7 @@ from pyswarm.proto.model.spec import (
 def node_json(node: Node) -> Json:
     """Return the node as `GET /nodes/ID` gives it."""
     description = node.description
+    messages = (node.status.message, *(condition.with_remedy for condition in node.status.conditions))
     found: Json = {
         **meta_json(node),
         "Spec": {
@@ -38,14 +39,26 @@ def node_json(node: Node) -> Json:
         "Status": without_empty(
             {
                 "State": node.status.state.name.lower(),
-                "Message": node.status.message,
+                # Docker has no conditions, and its clients show only this text.
+                "Message": "; ".join(filter(None, messages)),
                 "Addr": node.status.addr,
                 "NetworkTroubles": [
                     {"What": each.what, "Remedy": each.remedy} for each in node.status.network_troubles
                 ],
+                "Conditions": [
+                    {
+                        "Type": each.type,
+                        "Message": each.message,
+                        "Remedy": each.remedy,
+                        "Since": rfc3339_micros(each.since),
+                    }
+                    for each in node.status.conditions
+                ],
             }
         ),
     }
+    if description.allocatable is not None:
+        found["Description"]["Allocatable"] = resources_json(description.allocatable)
     if (path := description.data_path) is not None:
         found["Description"]["DataPath"] = without_empty(
             {
