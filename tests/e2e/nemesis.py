@@ -1,6 +1,7 @@
 """`make nemesis`: many rounds of faults against real managers, in chunks of a fresh cluster each.
 
     python tests/e2e/nemesis.py --rounds 1000 --managers 3 --jobs 4 --seed 1
+    python tests/e2e/nemesis.py --gray --rounds 17        # half-broken nodes instead: tests/lib/gray
 
 A round is mostly waiting, so `--jobs` labs go on side by side, each in a process of its own. Prints a report for each
 chunk and one JSON object with the totals at the end; exits with 1 when a history is not linearizable, after saving it
@@ -27,12 +28,16 @@ sys.path.insert(0, str(Path(__file__).parents[1]))
 import pyswarm.proto  # noqa: F401 - settles gRPC's settings before gRPC is imported
 
 # isort: split
+from lib.gray.run import run_gray_nemesis
 from lib.nemesis_run import NemesisOptions, NemesisReport, run_nemesis
 
 
 def main() -> int:
     _leave_nothing_when_terminated()
     arguments = _arguments()
+    if arguments.gray:
+        kinds = arguments.kinds.split(",")
+        return run_gray_nemesis(seed=arguments.seed, rounds=arguments.rounds, kinds=kinds, save=arguments.save)
     totals: Counter[str] = Counter()
     brought: Counter[str] = Counter()
     recovery = 0.0
@@ -63,13 +68,15 @@ def main() -> int:
 
 def _arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description="faults against real managers, with their histories judged")
+    parser.add_argument("--gray", action="store_true", help="half-broken nodes, checked against promise P11")
     parser.add_argument("--rounds", type=int, default=100)
     parser.add_argument("--managers", type=int, default=3, choices=(3, 5, 7))
     parser.add_argument("--jobs", type=int, default=1, help="labs side by side")
-    parser.add_argument("--seed", type=int, default=None, help="of the first chunk; the next ones count up")
+    parser.add_argument("--seed", type=int, default=int(time.time()) % 1_000_000, help="of the first chunk")
     parser.add_argument("--chunk", type=int, default=125, help="rounds before a fresh cluster is made")
     parser.add_argument("--minutes", type=float, default=math.inf, help="begin no other chunk after so long")
-    parser.add_argument("--kinds", default="", help="only these faults: kill,stop,cut,full-disk,clock or finer")
+    kinds = "kill,stop,cut,full-disk,clock or finer; with --gray: stop,disk,sysctl,link,route,clock,clone or finer"
+    parser.add_argument("--kinds", default="", help=f"only these faults: {kinds}")
     parser.add_argument("--no-clocks", action="store_true", help="without libfaketime")
     parser.add_argument("--verbose", action="store_true", help="print each round")
     parser.add_argument("--save", type=Path, default=Path("build/nemesis"), help="where bad histories go")
@@ -82,10 +89,9 @@ Outcome = NemesisReport | str
 
 def _chunks(arguments: argparse.Namespace) -> Iterator[Outcome]:
     """Yield the outcome of each chunk as it ends."""
-    first_seed = arguments.seed if arguments.seed is not None else int(time.time()) % 1_000_000
     options = [
         NemesisOptions(
-            seed=first_seed + number,
+            seed=arguments.seed + number,
             rounds=min(arguments.chunk, arguments.rounds - number * arguments.chunk),
             managers=arguments.managers,
             has_jumping_clocks=not arguments.no_clocks,
