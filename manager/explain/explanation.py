@@ -11,6 +11,7 @@ from datetime import UTC, datetime
 from msgspec import Struct
 
 from pyswarm.manager.allocator.addresses import lacks_address
+from pyswarm.manager.explain.conditions import conditions_of_node, conditions_of_tasks
 from pyswarm.manager.explain.data import awaited_homes, data_remedies, home_groups
 from pyswarm.manager.explain.networks import networks_of_node, networks_of_service, networks_of_task
 from pyswarm.manager.explain.story import Commits, StoryStep, stories_of, story_of
@@ -24,6 +25,7 @@ from pyswarm.manager.scheduler.company import company_for
 from pyswarm.manager.scheduler.nodes import NodeTable
 from pyswarm.manager.store.changes import Delete
 from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.manager.tasks.conditions import is_node_fault
 from pyswarm.manager.tasks.placement import is_drained
 from pyswarm.proto.codec.cron import next_moment
 from pyswarm.proto.codec.image_keeping import IMAGE_REMARK
@@ -73,11 +75,14 @@ def explain_task(seen: Snapshot, task: Task, commits: Commits) -> Explanation:
         groups = home_groups(seen, revision, homes) if homes else node_groups(others, revision)
         if waits:
             help_ = data_remedies(seen, revision, homes) if homes else remedies(others, revision, groups)
-    if task.state.is_failure:
+    if task.state.is_failure and not is_node_fault(task):
         help_ = (f"Read its output: `pyswarm service logs {_service_name(seen, task)}`.",)
         if service is not None and (given_up := _slot_given_up(seen, service, task)):
             facts.append(f"its slot was given up: {given_up}")
             help_ += (_begin_anew(service),)
+    conditions = conditions_of_tasks(seen, (task,))
+    facts += conditions.facts
+    help_ = tuple(dict.fromkeys((*help_, *conditions.remedies)))
     networks = networks_of_task(seen, task)
     return Explanation(
         kind="task",
@@ -132,6 +137,9 @@ def explain_service(seen: Snapshot, service: Service, commits: Commits) -> Expla
         help_.append(f"Mend it and update again, or go back: `pyswarm service rollback {service.spec.name}`.")
     if failed and counts.running < counts.desired:
         help_.append(f"Read its output: `pyswarm service logs {service.spec.name}`.")
+    conditions = conditions_of_tasks(seen, tasks)
+    facts += conditions.facts
+    help_ += [remedy for remedy in conditions.remedies if remedy not in help_]
     networks = networks_of_service(seen, service, tasks)
     facts += networks.facts
     help_ += networks.remedies
@@ -171,6 +179,8 @@ def explain_node(seen: Snapshot, node: Node, commits: Commits) -> Explanation:
     state = f"{_word(node.status.state)}, availability {_word(node.spec.availability)}"
     if node.status.message:
         state += f" ({node.status.message})"
+    conditions = conditions_of_node(node)
+    facts += conditions.facts
     networks = networks_of_node(node)
     return Explanation(
         kind="node",
@@ -179,7 +189,7 @@ def explain_node(seen: Snapshot, node: Node, commits: Commits) -> Explanation:
         state=state,
         facts=(*facts, *networks.facts),
         steps=story_of(node, commits, _node_names(seen)),
-        remedies=networks.remedies,
+        remedies=(*conditions.remedies, *networks.remedies),
     )
 
 
