@@ -104,6 +104,32 @@ def percent(value: object) -> int:
     return value
 
 
+def count_or_auto(value: object) -> int | None:
+    if value == "auto":
+        return None
+    if isinstance(value, bool) or not isinstance(value, int) or value < 0:
+        raise ValueError("not a whole number")
+    return value
+
+
+def size_or_auto(value: object) -> int | None:
+    if not isinstance(value, str) or value == "auto":
+        return count_or_auto(value)
+    # Imported late: it loads `decimal`, which no daemon needs for the default.
+    from pyswarm.proto.codec.units import parse_bytes
+
+    try:
+        return parse_bytes(value)
+    except InvalidArgument as error:
+        raise ValueError(error.message) from error
+
+
+def cpus(value: object) -> float:
+    if isinstance(value, bool) or not isinstance(value, int | float) or not 0 <= value < 1e6:
+        raise ValueError("not a number of CPUs")
+    return float(value)
+
+
 def seconds(value: object) -> float:
     if isinstance(value, bool) or not isinstance(value, int | float) or not 0 < value <= SECONDS_MAX:
         raise ValueError("no number of seconds")

@@ -121,6 +121,36 @@ class NodeSettings:
             section="network",
         ),
     ]
+    reserve_memory: Annotated[
+        int | None,
+        About(
+            checks.size_or_auto,
+            "auto",
+            'a size, as "512m" or "2g"; "auto"; 0 for no cap',
+            "memory that containers must leave to the system; `auto` is 192 MiB plus 4% of the machine, up to 4 GiB",
+            section="reserve",
+        ),
+    ]
+    reserve_pids: Annotated[
+        int | None,
+        About(
+            checks.count_or_auto,
+            "auto",
+            'a whole number; "auto"; 0 for no cap',
+            "processes and threads that containers must leave to the system; `auto` is 10%, and at least 512",
+            section="reserve",
+        ),
+    ]
+    reserve_cpus: Annotated[
+        float,
+        About(
+            checks.cpus,
+            0,
+            "a number of CPUs, as 0.5",
+            "CPUs that tasks cannot reserve; containers may still use them while they are idle",
+            section="reserve",
+        ),
+    ]
     images_peers: Annotated[
         bool,
         About(

@@ -27,6 +27,10 @@ subnet = "10.230.0.0/16"
 mesh-mark-bit = 20
 allow-direct-routing = true
 ip-forward-no-drop = true
+[reserve]
+memory = "1g"
+pids = 1000
+cpus = 0.5
 [images]
 peers = false
 upload-mbit = 100
@@ -67,6 +71,7 @@ def test_every_setting_is_read():
     assert (settings.heartbeat_seconds, settings.election_seconds) == (0.5, (3.0, 6.0))
     assert (settings.docker_api_max_version, settings.docker_api_listen) == ("1.41", "[::]:2376")
     assert (settings.devices, settings.capabilities) == (("/dev/dri", "c 42:* rmw"), ("NET_ADMIN",))
+    assert (settings.reserve_memory, settings.reserve_pids, settings.reserve_cpus) == (1 << 30, 1000, 0.5)
     assert set(reading.given) == set(KEYS), "what is new belongs into this test"
 
 
