@@ -23,6 +23,7 @@ from pyswarm.manager.api.raft_status import CONFIRM_TIMEOUT_SECONDS, RaftOperati
 from pyswarm.manager.ca.renewal import check_renewable
 from pyswarm.manager.config import ManagerConfig
 from pyswarm.manager.dispatcher.serving.hub import DispatcherEdge
+from pyswarm.manager.dispatcher.serving.identity_guard import DuplicateFilter
 from pyswarm.manager.dispatcher.serving.servicer import DispatcherServicer
 from pyswarm.manager.leader.aside import DecisionThread
 from pyswarm.manager.leader.dead_nodes import remove_dead_nodes
@@ -49,6 +50,7 @@ from pyswarm.proto.codec.messages import from_message
 from pyswarm.proto.entropy import SYSTEM_ENTROPY
 from pyswarm.proto.errors import STATE_ANEW, FailedPrecondition, PermissionDenied, SwarmError
 from pyswarm.proto.identity import CertificateExpired, check_time
+from pyswarm.proto.instance import check_not_duplicate
 from pyswarm.proto.log import get_logger
 from pyswarm.proto.model.objects import ManagerStatus, Node, Object
 from pyswarm.proto.model.states import Reachability
@@ -84,6 +86,8 @@ STOP_SECONDS = 1.0
 
 HAND_OVER_SECONDS = 3.0
 
+DUPLICATE_POLL_SECONDS = 1.0
+
 
 class ManagerDaemon:
     def __init__(self, config: ManagerConfig, unlock_keys: Sequence[bytes] = ()) -> None:
@@ -102,6 +106,7 @@ class ManagerDaemon:
 
     async def run(self) -> None:
         """Run until cancelled. Raises when this manager must stop taking part in consensus."""
+        check_not_duplicate(self._config.paths)
         self._must_remember()
         keys = await self._open_keys()
         certificate = ManagerCertificate(keys, ask=self._leaders_ca.certify)
@@ -114,6 +119,7 @@ class ManagerDaemon:
             async with AsyncExitStack() as stack, asyncio.TaskGroup() as group:
                 group.create_task(engine.run(), name="consensus")
                 group.create_task(collect_now_and_then(), name="garbage")
+                group.create_task(self._stop_if_duplicate(), name="duplicate-check")
                 if self._config.join_remote:
                     await self._admission.join(self._member, self._shown)
                 writer = Writer(engine, self._store, clock=SYSTEM_CLOCK, entropy=SYSTEM_ENTROPY)
@@ -156,6 +162,12 @@ class ManagerDaemon:
             log.warning("leadership was not handed over", reason=str(error))
 
     # -- membership
+
+    async def _stop_if_duplicate(self) -> None:
+        """Raise once this node's agent is refused as a copy: two managers must never vote under one raft id."""
+        while True:
+            await asyncio.sleep(DUPLICATE_POLL_SECONDS)
+            check_not_duplicate(self._config.paths)
 
     def _must_remember(self) -> None:
         """Raise FailedPrecondition on a member whose journal is gone.
@@ -298,7 +310,8 @@ class ManagerDaemon:
             lambda s: ca_pb2_grpc.add_LocalCAServicer_to_server(local_ca, s),
         ]
         gate = Gate(Door.MUTUAL, cluster_id=config.cluster_id, is_blacklisted=self._is_blacklisted)
-        api = build_server(gate, [*for_people, *for_nodes], interceptors=[mutual])
+        duplicates = DuplicateFilter(lambda: self._edge.nodes.identities if self._edge is not None else None)
+        api = build_server(gate, [*for_people, *for_nodes], interceptors=[mutual, duplicates])
         add_secure_port(api, config.api_listen, server_credentials(self._shown))
         anonymous = build_server(Gate(Door.BOOTSTRAP), for_strangers, interceptors=[bootstrap])
         add_secure_port(anonymous, config.bootstrap_listen, bootstrap_credentials(self._shown))

@@ -124,6 +124,9 @@ def pauses(period: float) -> Backoff:
 REFUSED_PAUSES: Final = Backoff(first_seconds=0.5, cap_seconds=600.0)
 """Between attempts of a node that the managers refuse, because it was removed."""
 
+DUPLICATE_PAUSES: Final = Backoff(first_seconds=5.0, cap_seconds=10.0)
+"""Between attempts of a machine that runs a copy of another node's disk. They tell the leader that it still exists."""
+
 CONNECT_SECONDS: Final = 0.2
 """How long the first attempt to connect may take, until the manager has greeted."""
 

@@ -7,6 +7,7 @@ import grpc.aio
 
 from pyswarm.cli.client.joining import is_unknown_call
 from pyswarm.proto.errors import NotLeader, SwarmError, Unavailable
+from pyswarm.proto.instance import is_refused_as_duplicate
 from pyswarm.proto.node_record import NodeRecord
 from pyswarm.proto.paths import NodePaths
 from pyswarm.proto.rpc.client import ManagerPool
@@ -23,6 +24,8 @@ UNHEARD_SECONDS = 10.0
 
 async def drain(paths: NodePaths, node: NodeRecord, *, seconds: float | None, say: Callable[[str], None]) -> str:
     """Return "" once no task is left here, else why that was given up. Without `seconds` the node's timeout holds."""
+    if is_refused_as_duplicate(paths):
+        return "this machine runs a copy of another node's disk, and the tasks are that node's"
     pool = ManagerPool([manager.addr for manager in node.managers], lambda: channel_credentials(paths.certificates))
     now = asyncio.get_running_loop().time
     heard_at, left, trouble = now(), 0, "no manager answers"

@@ -284,8 +284,8 @@ class TlsTransport:
         self._accepted.add(incoming)
         return identity
 
-    def greeted(self, hello: Hello, identity: NodeIdentity) -> None:
-        """Check the first frame against the certificate. Raises PermissionDenied."""
+    def greeted(self, hello: Hello, identity: NodeIdentity, source: str) -> None:
+        """Check the first frame, which came from `source`, against the certificate. Raises PermissionDenied."""
         sender = hello.sender
         if hello.protocol != PROTOCOL:
             raise PermissionDenied(f"{sender.node_id} speaks protocol {hello.protocol}, this manager {PROTOCOL}")
@@ -295,6 +295,7 @@ class TlsTransport:
             raise PermissionDenied(f"{sender.node_id} looks for an earlier membership of this node")
         if sender.raft_id == self._self.raft_id:
             raise PermissionDenied(f"{sender.node_id} claims this member's own raft id")
+        self._check_not_duplicate(sender, source)
         refusal = self._handler.admit(sender)
         if refusal:
             raise PermissionDenied(refusal)
@@ -306,6 +307,24 @@ class TlsTransport:
         else:
             self.move_peer(sender)
             self._peers[sender.raft_id].has_shown_itself()
+
+    def _check_not_duplicate(self, sender: Member, source: str) -> None:
+        """Hear one machine under a raft id: the one at the member's address, or else the one that was first.
+
+        A manager that has moved is heard once its old stream has ended, which keepalives see to within seconds.
+        """
+        rivals = [
+            incoming
+            for incoming in self._accepted
+            if incoming.sender is not None and incoming.sender.raft_id == sender.raft_id and incoming.source != source
+        ]
+        peer = self._peers.get(sender.raft_id)
+        if rivals and (peer is None or _host(peer.member.raft_addr) != source):
+            raise PermissionDenied(
+                f"duplicate node identity: manager {sender.node_id} is already connected from {rivals[0].source}"
+            )
+        for rival in rivals:
+            rival.abort()
 
     def receive(self, sender: Member, frame: memoryview) -> None:
         message = decode(frame)
@@ -490,6 +509,7 @@ class _Incoming(asyncio.BufferedProtocol):
         self._identity: NodeIdentity | None = None
         self._frames = FrameReader()
         self.remote = _remote(connection)
+        self.source = _host(self.remote)
         self.sender: Member | None = None
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
@@ -530,7 +550,7 @@ class _Incoming(asyncio.BufferedProtocol):
         hello = decode(frame)
         if not isinstance(hello, Hello):
             raise BadMessage("a stream does not begin with a greeting")
-        self._owner.greeted(hello, self._identity)
+        self._owner.greeted(hello, self._identity, self.source)
         self.sender = hello.sender
 
     def connection_lost(self, exc: Exception | None) -> None:  # noqa: ARG002
@@ -558,6 +578,10 @@ def _remote(connection: socket.socket) -> str:
         # It has gone already.
         return "?"
     return f"{host}:{port}"
+
+
+def _host(address: str) -> str:
+    return address.rpartition(":")[0].strip("[]").removeprefix("::ffff:")
 
 
 def _reason(error: Exception) -> str:

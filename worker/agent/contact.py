@@ -26,6 +26,8 @@ class Contact:
     def __init__(self) -> None:
         self.is_made = asyncio.Event()
         """Set while there is a session."""
+        self.is_duplicate = False
+        """Whether the managers refuse this machine because another one is this node."""
         self._trouble: SwarmError | None = None
         self._failed = asyncio.Event()
 

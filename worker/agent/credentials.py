@@ -14,6 +14,7 @@ from pyswarm.proto.csr import check_issued, make_csr
 from pyswarm.proto.entropy import Entropy
 from pyswarm.proto.errors import MAKE_ROOM, ResourceExhausted, SwarmError, Unavailable, Unreachable
 from pyswarm.proto.identity import NodeIdentity, expiry_of, identity_of
+from pyswarm.proto.instance import DUPLICATE_REMEDY
 from pyswarm.proto.log import get_logger
 from pyswarm.proto.renewal import keep_renewed
 from pyswarm.proto.rpc.client import ManagerPool
@@ -56,6 +57,9 @@ class Credentials:
         return moment if self._clock.now() > moment else 0.0
 
     async def _renew(self) -> None:
+        if self._contact.is_duplicate and not self._expired_at():
+            # The managers would take the original's certificate for a superseded one.
+            raise Unavailable("this machine runs a copy of another node's disk", remedy=DUPLICATE_REMEDY)
         try:
             await self.renew()
         except SwarmError as error:

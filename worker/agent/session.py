@@ -5,6 +5,7 @@ heartbeats. Whatever fails ends the session; the next one begins with all status
 depends on what was lost. How long an answer is waited for is said in `proto/silence.py`.
 
 The node's conditions are sent when a session opens, and after a change with the next report or an early heartbeat.
+A machine that is refused as a copy of another node gives up the tasks that it found on its disk.
 """
 
 import asyncio
@@ -12,10 +13,12 @@ from collections.abc import Awaitable, Callable
 from typing import TypeVar
 
 import grpc.aio
+from msgspec.structs import replace
 
 from pyswarm.proto.codec.messages import to_message
 from pyswarm.proto.entropy import Entropy
 from pyswarm.proto.errors import NotFound, NotLeader, PermissionDenied, SwarmError, Unavailable, Unreachable
+from pyswarm.proto.instance import Instance
 from pyswarm.proto.log import get_logger
 from pyswarm.proto.model.conditions import NodeCondition
 from pyswarm.proto.model.objects import NodeDescription, TaskStatus
@@ -23,6 +26,7 @@ from pyswarm.proto.own_task import in_own_task
 from pyswarm.proto.rpc.client import ManagerPool
 from pyswarm.proto.silence import (
     ANNOUNCEMENT_SECONDS,
+    DUPLICATE_PAUSES,
     LATE_SECONDS,
     LINE_SILENT_SECONDS,
     LOOK_SECONDS,
@@ -84,8 +88,12 @@ class Sessions:
         troubles: Troubles | None = None,
         layers_port: int = 0,
         conditions: Callable[[], tuple[NodeCondition, ...]] | None = None,
+        instance: Instance | None = None,
     ) -> None:
         """`may_try` returns when it makes sense to open a session. `conditions` is called often and must not block."""
+        self._instance = instance
+        self._previous_session = ("", 0)
+        """Its id, and how many heartbeats and reports were sent in it."""
         self._conditions = conditions
         self._sent_conditions: tuple[NodeCondition, ...] = ()
         self._troubles = troubles
@@ -129,8 +137,17 @@ class Sessions:
                 log.warning("the channel was closed under the session", manager=self._pool.address)
             attempt = 0 if self._session_id else attempt + 1
             # A node that was removed asks ever more rarely: what is refused today is tomorrow.
-            delays, count = (REFUSED_PAUSES, refusals) if refusals else (pauses(self._period_seconds), attempt)
+            refused_pauses = DUPLICATE_PAUSES if self._contact.is_duplicate else REFUSED_PAUSES
+            delays, count = (refused_pauses, refusals) if refusals else (pauses(self._period_seconds), attempt)
+            if refusals and self._contact.is_duplicate:
+                await self._give_up_tasks()
             await asyncio.sleep(delays.delay_seconds(count, self._entropy.uniform(0, 1)))
+
+    async def _give_up_tasks(self) -> None:
+        """Stop and forget all tasks, with their secrets and networks: they are the original machine's."""
+        await self._agent.resumed()
+        if not self._is_leaving:
+            self._agent.take(read_assignments(pb.AssignmentsMessage(type=pb.AssignmentsMessage.COMPLETE)))
 
     def _must_move_on(self, error: SwarmError) -> bool:
         """Whether another manager is to be asked next.
@@ -169,17 +186,24 @@ class Sessions:
             await self._open(stream)
             await self._live(stream)
         finally:
+            if self._session_id:
+                self._previous_session = (self._session_id, stream.requests)
             stream.close()
 
     async def _open(self, stream: SessionStream) -> None:
-        description = to_message(self._describe(), types_pb2.NodeDescription)
+        description, instance = self._describe(), self._instance
+        if instance is not None:
+            description = replace(description, instance_id=instance.id)
         self._sent_conditions = ()
         opening = pb.OpenSessionRequest(
-            description=description,
+            description=to_message(description, types_pb2.NodeDescription),
             addr=self._addr,
             kinds=KINDS,
             layers_port=self._layers_port,
             conditions=self._changed_conditions(),
+            previous_session_id=self._previous_session[0],
+            previous_requests=self._previous_session[1],
+            was_refused=instance is not None and instance.is_refused,
         )
         stream.say(pb.SessionRequest(open=opening))
         try:
@@ -190,6 +214,7 @@ class Sessions:
             raise SessionEnded("the node leaves")
         self._session_id = first.session_id
         self._is_heard(first.heartbeat_period_seconds)
+        self._set_duplicate(False)
         self._contact.made()
         log.info("session open", session=first.session_id, manager=self._pool.address)
         await self._on_message(first)
@@ -202,7 +227,18 @@ class Sessions:
                 message = await stream.opening()
             if message.session_id:
                 return message
+            if message.is_duplicate:
+                self._set_duplicate(True)
             patience = LINE_SILENT_SECONDS
+
+    def _set_duplicate(self, is_duplicate: bool) -> None:
+        self._contact.is_duplicate = is_duplicate
+        if self._instance is None:
+            return
+        if is_duplicate:
+            self._instance.mark_refused()
+        else:
+            self._instance.mark_accepted()
 
     async def _live(self, stream: SessionStream) -> None:
         talk = NetworkTalk(stream, in_force=lambda: self._agent.networks_in_force(), troubles=self._troubles)

@@ -33,6 +33,8 @@ class SessionStream:
         self._responses = aiter(self._call)
         self.told_at = asyncio.get_running_loop().time()
         """When anything last came from the managers, on the loop's clock."""
+        self.requests = 0
+        """How many heartbeats and reports were sent."""
         self.heartbeats: asyncio.Queue[pb.HeartbeatResponse] = asyncio.Queue(1)
         self.reports: asyncio.Queue[pb.UpdateTaskStatusResponse] = asyncio.Queue(1)
         self.assignments: asyncio.Queue[pb.AssignmentsMessage] = asyncio.Queue(ASSIGNMENTS_WAITING_MAX)
@@ -41,6 +43,7 @@ class SessionStream:
 
     def say(self, request: pb.SessionRequest) -> None:
         """Send a request: a further heartbeat, or further reports, only once the last were answered."""
+        self.requests += not request.HasField("open")
         self._said.put_nowait(request)
 
     def mention(self, request: pb.SessionRequest) -> None:

@@ -13,6 +13,7 @@ from msgspec.structs import replace
 
 from pyswarm.manager.dispatcher.conditions import Conditions
 from pyswarm.manager.dispatcher.liveness import Liveness
+from pyswarm.manager.dispatcher.serving.identity_guard import IdentityGuard
 from pyswarm.manager.dispatcher.serving.node_writer import NodeWriter
 from pyswarm.manager.dispatcher.serving.outage import knock_until_heard, mark_unheard
 from pyswarm.manager.store.changes import Change, Plan, Update
@@ -27,7 +28,7 @@ from pyswarm.proto.log import get_logger
 from pyswarm.proto.model.objects import Node, NodeDescription
 from pyswarm.proto.model.spec import ClusterSpec
 from pyswarm.proto.model.states import NodeState
-from pyswarm.proto.silence import LATE_SECONDS, LOOK_SECONDS
+from pyswarm.proto.silence import LATE_SECONDS, LOOK_SECONDS, NEW_LEADER_SECONDS, grace_seconds
 
 log = get_logger(__name__)
 
@@ -83,10 +84,11 @@ class NodeWatch:
         self._entropy = entropy
         self._liveness = Liveness(self._wanted_period())
         self.node_writer = NodeWriter(store=store, writer=writer, clock=clock)
+        self.identities = IdentityGuard(store=store, node_writer=self.node_writer, clock=clock)
         self._changed = asyncio.Event()
         self._writes: set[asyncio.Timeout] = set()
         """Of openings that are being written down."""
-        self._is_closed = False
+        self.is_closed = False
         self._openings = asyncio.Semaphore(OPENINGS_AT_ONCE)
         self._ends: dict[str, SessionEnd] = {}
         self._held_seconds = 0.0
@@ -104,6 +106,11 @@ class NodeWatch:
     def period_seconds(self) -> float:
         return self._liveness.period_seconds
 
+    @property
+    def return_seconds(self) -> float:
+        """How long a node that is alive may take to ask for a session, also after a change of leader."""
+        return NEW_LEADER_SECONDS + grace_seconds(self.period_seconds)
+
     async def run(self) -> None:
         """Declare nodes down as they fall silent; runs until cancelled."""
         alive = (NodeState.READY, NodeState.UNKNOWN)
@@ -116,6 +123,7 @@ class NodeWatch:
             # Beside each other: the event loop may also be held while that is being written.
             group.create_task(self._declare_down(), name="declare-nodes-down")
             group.create_task(self.node_writer.run(), name="node-writer")
+            group.create_task(self.identities.run(), name="identity-guard")
             await self._find_silent()
 
     async def until_states_hold(self) -> None:
@@ -139,10 +147,17 @@ class NodeWatch:
             if await self._was_held(wait):
                 continue  # what has come meanwhile is read first
             for node_id in self._liveness.expired(now=self._now()):
-                log.warning("node is down: no heartbeat", node=node_id)
-                self.end(node_id)
-                self._silent[node_id] = None
-                self._fell_silent.set()
+                self._timed_out(node_id)
+
+    def _timed_out(self, node_id: str) -> None:
+        self.end(node_id)
+        if self.identities.release(node_id):
+            # The machine that waits for the session is this node, rebooted or moved.
+            self._liveness.expect([node_id], now=self._now())
+            return
+        log.warning("node is down: no heartbeat", node=node_id)
+        self._silent[node_id] = None
+        self._fell_silent.set()
 
     def _wanted_period(self) -> float:
         cluster = self._store.view.cluster
@@ -219,7 +234,7 @@ class NodeWatch:
 
         The writer would propose it again in a later term, when another leader may have given the node's number away.
         """
-        if self._is_closed:
+        if self.is_closed:
             raise Unavailable("leadership was lost")
         try:
             async with asyncio.timeout(None) as limit:
@@ -251,7 +266,8 @@ class NodeWatch:
 
     def check(self, node_id: str, session_id: str) -> None:
         """Raise SessionOver unless this is the node's present session."""
-        if not self._liveness.is_current(node_id, session_id):
+        # A node that a new leader still expects has the empty session id, and so has a machine that was refused.
+        if not session_id or not self._liveness.is_current(node_id, session_id):
             raise SessionOver(f"session {session_id} of node {node_id} is over")
 
     def end_of(self, node_id: str) -> SessionEnd:
@@ -261,6 +277,7 @@ class NodeWatch:
         """The node says goodbye: DISCONNECTED at once, or DOWN when it has left the cluster."""
         self.check(node_id, session_id)
         self._liveness.forget(node_id)
+        self.identities.release(node_id)
         self.end(node_id)
         if for_good:
             await self._writer.update(partial(self._without, node_id), attempts=20)
@@ -280,10 +297,11 @@ class NodeWatch:
         """The node's agent is being restarted, and its tasks run on: wait for it. Raises SessionOver."""
         self.check(node_id, session_id)
         self._liveness.pause(node_id, now=self._now())
+        self.identities.restarts(node_id)
 
     def close(self) -> None:
         """End every session's streams: this manager leads no longer."""
-        self._is_closed = True
+        self.is_closed = True
         while self._writes:
             self._writes.pop().reschedule(0.0)
         for node_id in list(self._ends):

@@ -6,16 +6,19 @@ while there is no edge.
 
 import asyncio
 import math
-from collections.abc import AsyncIterator, Callable
-from contextlib import aclosing
+from collections.abc import AsyncGenerator, AsyncIterator, Callable
+from contextlib import aclosing, suppress
 from typing import Any
 
+from pyswarm.manager.dispatcher.duplicates import SessionClaim, SessionHolder, machine_of
 from pyswarm.manager.dispatcher.serving.descriptions import conditions_in, description_in
 from pyswarm.manager.dispatcher.serving.hub import DispatcherEdge
+from pyswarm.manager.dispatcher.serving.identity_guard import DuplicateIdentity, source_of
+from pyswarm.manager.dispatcher.serving.node_watch import SessionEnd
 from pyswarm.manager.dispatcher.serving.session import Session
 from pyswarm.proto.codec.messages import to_message
 from pyswarm.proto.errors import InvalidArgument, NodeRemoved, NotFound, Unavailable
-from pyswarm.proto.rpc.identity import current_caller
+from pyswarm.proto.rpc.identity import Caller, current_caller
 from pyswarm.proto.silence import IN_LINE_SECONDS
 from pyswarm.proto.v1 import dispatcher_pb2 as pb
 from pyswarm.proto.v1 import dispatcher_pb2_grpc, types_pb2
@@ -41,21 +44,16 @@ class DispatcherServicer(dispatcher_pb2_grpc.DispatcherServicer):
         first = await anext(requests, None)
         if first is None or not first.HasField("open"):
             raise InvalidArgument("the first message on the stream opens the session")
-        description, conditions = description_in(first.open), conditions_in(first.open.conditions)
-        opening = asyncio.create_task(
-            edge.nodes.register(caller.node_id, description, first.open.addr, conditions=conditions)
-        )
+        opening = _Opening(edge, caller, first.open)
         try:
-            while not (await asyncio.wait([opening], timeout=IN_LINE_SECONDS))[0]:
-                edge.nodes.stands_in_line(caller.node_id)
-                yield pb.SessionResponse(session=pb.SessionMessage())
+            async with aclosing(opening.messages()) as messages:
+                async for message in messages:
+                    yield message
+            async with aclosing(opening.session().messages(requests)) as messages:
+                async for message in messages:
+                    yield message
         finally:
-            opening.cancel()  # nothing happens to one that is done
-        session_id, end = opening.result()
-        session = Session(edge, caller, session_id, end, first.open.kinds, first.open.layers_port)
-        async with aclosing(session.messages(requests)) as messages:
-            async for message in messages:
-                yield message
+            opening.disconnected()
 
     async def Leave(self, request: pb.LeaveRequest, context: Any) -> pb.LeaveResponse:
         await self._edge().nodes.leave(current_caller().node_id, request.session_id, for_good=request.for_good)
@@ -85,3 +83,64 @@ class DispatcherServicer(dispatcher_pb2_grpc.DispatcherServicer):
         if seconds is not None and not 0 <= seconds < math.inf:
             raise InvalidArgument(f"a node cannot be drained within {seconds:g} s")
         return await self._edge().drain(current_caller().node_id, seconds)
+
+
+class _Opening:
+    """A request for a session, until the session is open: it is admitted by the identity guard, then written down."""
+
+    def __init__(self, edge: DispatcherEdge, caller: Caller, request: pb.OpenSessionRequest) -> None:
+        self._edge = edge
+        self._caller = caller
+        self._request = request
+        self._description = description_in(request)
+        self._machine = machine_of(self._description, source_of(caller))
+        self._holder: SessionHolder | None = None
+        self._end: SessionEnd | None = None
+        self._must_respond = asyncio.Event()
+
+    async def messages(self) -> AsyncGenerator[pb.SessionResponse, None]:
+        """Tell the agent that it stands in line until its session is open. Raises why it gets none."""
+        nodes, node_id = self._edge.nodes, self._caller.node_id
+        opening = asyncio.create_task(self._open())
+        opening.add_done_callback(lambda _: self._must_respond.set())
+        try:
+            while True:
+                with suppress(TimeoutError):
+                    async with asyncio.timeout(IN_LINE_SECONDS):
+                        await self._must_respond.wait()
+                self._must_respond.clear()
+                if opening.done():
+                    break
+                if nodes.is_closed:
+                    raise Unavailable("leadership was lost")
+                if self._holder is not None:  # a machine that is not admitted yet must not keep the node alive
+                    nodes.stands_in_line(node_id)
+                yield pb.SessionResponse(session=pb.SessionMessage())
+        finally:
+            opening.cancel()  # nothing happens to one that is done
+        if isinstance(opening.exception(), DuplicateIdentity):
+            # In a message: an older manager that forwards the stream does not pass on the kind of an error.
+            yield pb.SessionResponse(session=pb.SessionMessage(is_duplicate=True))
+        opening.result()
+
+    async def _open(self) -> None:
+        nodes, node_id, request = self._edge.nodes, self._caller.node_id, self._request
+        claim = SessionClaim(self._machine, request.previous_session_id, request.previous_requests, request.was_refused)
+        self._holder = await nodes.identities.admit(
+            node_id, claim, timeout_seconds=nodes.return_seconds, on_wait=self._must_respond.set
+        )
+        self._holder.session_id, self._end = await nodes.register(
+            node_id, self._description, request.addr, conditions=conditions_in(request.conditions)
+        )
+
+    def session(self) -> Session:
+        assert self._holder is not None, "the session is open"
+        assert self._end is not None
+        request = self._request
+        return Session(self._edge, self._caller, self._holder, self._end, request.kinds, request.layers_port)
+
+    def disconnected(self) -> None:
+        """The stream has ended."""
+        if self._holder is not None:
+            self._holder.is_connected = False
+            self._edge.nodes.identities.wake(self._caller.node_id)

@@ -10,6 +10,7 @@ from collections.abc import AsyncGenerator, AsyncIterator, Coroutine, Iterable
 from typing import Any
 
 from pyswarm.manager.dispatcher.data_paths import checked_troubles
+from pyswarm.manager.dispatcher.duplicates import SessionHolder
 from pyswarm.manager.dispatcher.reports import Report
 from pyswarm.manager.dispatcher.serving.assigner import Assigner
 from pyswarm.manager.dispatcher.serving.descriptions import conditions_in
@@ -28,7 +29,7 @@ class Session:
         self,
         edge: DispatcherEdge,
         caller: Caller,
-        session_id: str,
+        holder: SessionHolder,
         end: SessionEnd,
         kinds: Iterable[str],
         layers_port: int = 0,
@@ -36,9 +37,10 @@ class Session:
         """`kinds` is what the agent says it can be told to hold, `layers_port` where it hands images on."""
         self._edge = edge
         self._caller = caller
-        self._id = session_id
+        self._holder = holder
+        self._id = holder.session_id
         self._end = end
-        self._assigner = Assigner(edge, caller.node_id, session_id, frozenset(kinds), layers_port)
+        self._assigner = Assigner(edge, caller.node_id, self._id, frozenset(kinds), layers_port)
         self._waiting: dict[str, pb.SessionResponse] = {}
         self._woken = asyncio.Event()
         self._written = asyncio.Event()
@@ -127,11 +129,13 @@ class Session:
             self._edge.heard(self._caller, self._id)
             kind = request.WhichOneof("what")
             if kind == "heartbeat":
-                self._take_conditions(request.heartbeat)
+                self._holder.heartbeats += 1
+                self._take_node_status(request.heartbeat)
                 answer = pb.HeartbeatResponse(period_seconds=self._edge.nodes.period_seconds)
                 await self._say(kind, pb.SessionResponse(heartbeat=answer))
             elif kind == "reports":
-                self._take_conditions(request.reports)
+                self._holder.reports += 1
+                self._take_node_status(request.reports)
                 await is_answered.wait()
                 is_answered.clear()
                 self._begin(self._report(request.reports.reports, is_answered))
@@ -146,7 +150,8 @@ class Session:
         self._is_agent_gone = True
         self._woken.set()
 
-    def _take_conditions(self, request: pb.HeartbeatRequest | pb.UpdateTaskStatusRequest) -> None:
+    def _take_node_status(self, request: pb.HeartbeatRequest | pb.UpdateTaskStatusRequest) -> None:
+        self._edge.nodes.identities.wake(self._caller.node_id)
         if request.HasField("conditions"):
             self._edge.nodes.node_writer.report_conditions(self._caller.node_id, conditions_in(request.conditions))
 

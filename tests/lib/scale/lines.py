@@ -4,7 +4,7 @@ For tests on a virtual clock, and for measuring what telling costs the leader.
 """
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Collection, Iterable
+from collections.abc import AsyncIterator, Callable, Collection, Coroutine, Iterable
 from contextlib import asynccontextmanager
 from typing import Any
 
@@ -61,6 +61,11 @@ class Leader:
         self._running.append(self._group.create_task(self.edge.run()))
         await asyncio.sleep(0)
 
+    def start(self, agent: Coroutine[Any, Any, None]) -> "asyncio.Task[None]":
+        """Run an agent's part until this leader stops."""
+        self._running.append(self._group.create_task(agent))
+        return self._running[-1]
+
     async def stop(self) -> None:
         running, self._running = self._running, []
         for task in running:
@@ -86,8 +91,7 @@ class Leader:
         said = to_message(description or node.description, types_pb2.NodeDescription)
         line = Line(node_id)
         line.say(pb.SessionRequest(open=pb.OpenSessionRequest(description=said, kinds=kinds, **opening)))
-        line.life = self._group.create_task(line.live(self.servicer, hear))
-        self._running.append(line.life)
+        line.life = self.start(line.live(self.servicer, hear))
         await line.is_open.wait()
         return line
 

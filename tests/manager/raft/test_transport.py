@@ -272,3 +272,24 @@ async def test_a_taken_port_is_said_with_a_remedy(lab: RaftLab) -> None:
     with pytest.raises(Unavailable) as refused:
         await second.start()
     assert refused.value.remedy
+
+
+@pytest.mark.parametrize("order", [("127.0.0.1", "127.0.0.2"), ("127.0.0.2", "127.0.0.1")], ids=["second", "first"])
+async def test_a_copy_of_a_manager_is_hung_up_on_and_the_one_at_its_address_stays(
+    lab: RaftLab, tmp_path: Path, order: tuple[str, str]
+) -> None:
+    context = client(lab.certificates.issue(tmp_path / "peer", "node-9"))
+    (member,) = lab.members
+    host, _, port = member.member.raft_addr.rpartition(":")
+    accepted = member.engine._transport._accepted
+    streams = {}
+    for source in order:
+        streams[source] = await asyncio.open_connection(host, int(port), ssl=context, local_addr=(source, 0))
+        streams[source][1].write(hello(member))
+        await eventually(lambda: any(incoming.sender for incoming in accepted))
+    async with asyncio.timeout(PATIENCE_SECONDS):
+        with suppress(ConnectionError):
+            await streams["127.0.0.2"][0].read()
+    await eventually(lambda: [incoming.source for incoming in accepted] == ["127.0.0.1"])
+    for _, writer in streams.values():
+        writer.close()

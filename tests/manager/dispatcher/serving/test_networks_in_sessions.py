@@ -139,9 +139,11 @@ async def test_news_of_a_network_cost_no_look_at_a_nodes_own_tasks(monkeypatch: 
 
 @on_a_virtual_clock
 async def test_a_nodes_new_address_reaches_its_peers_with_its_next_session():
+    before = replace(a_peer_node(2).description, instance_id="same boot")
     async with a_leader() as leader:
+        await leader.write(replace(a_peer_node(2), description=before))
         agent = await connected(leader, "n1")
-        moved = replace(a_peer_node(2).description, data_path=replace(a_data_path(), address="172.16.0.9"))
+        moved = replace(before, data_path=replace(a_data_path(), address="172.16.0.9"))
         await connected(leader, "n2", description=moved)
         (told,) = agent.messages[-1].assigned
         assert ([peer.address for peer in told.network.peers], list(told.network.endpoints)) == (["172.16.0.9"], [])
