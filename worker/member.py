@@ -14,6 +14,7 @@ from pyswarm.proto.clock import SYSTEM_CLOCK
 from pyswarm.proto.codec.node_settings.record import NodeSettings
 from pyswarm.proto.entropy import SYSTEM_ENTROPY
 from pyswarm.proto.errors import FailedPrecondition, SwarmError
+from pyswarm.proto.instance import Instance
 from pyswarm.proto.model.networks import DataPath
 from pyswarm.proto.model.objects import NodeDescription
 from pyswarm.proto.model.states import Role
@@ -137,6 +138,7 @@ class MemberPart:
             troubles=self._network.troubles,
             layers_port=self._layers.port,
             conditions=self._monitor.conditions,
+            instance=Instance(paths),
         )
         self._logs = LogPublisher(pool=self._pool, runtime=self._runtime, has_contact=self._contact.is_made)
         self._was_told = False
