@@ -14,10 +14,11 @@ from typing import NamedTuple
 
 from pyswarm.worker.network import netfilter, netlink, nftnetlink
 from pyswarm.worker.network.netlink import read_text
-from pyswarm.worker.network.nftnetlink import GET_CHAIN, GET_RULE, GET_TABLE
+from pyswarm.worker.network.nftnetlink import GET_CHAIN, GET_FLOWTABLE, GET_RULE, GET_TABLE
 from pyswarm.worker.network.scripts import Table
 
 _TABLE_NAME, _CHAIN_OF_RULE, _CHAIN_NAME, _CHAIN_HOOK = 1, 2, 3, 4
+_TABLE_FLAGS, _TABLE_HANDLE = 2, 4
 
 _SOCKETS, _GET_SOCKETS = 4, 20
 _SOCKETS_WANTED = struct.Struct("=BBxxI48x")
@@ -35,15 +36,26 @@ def tables() -> frozenset[Table]:
         return frozenset()
 
 
+def has_flowtables() -> bool:
+    """Whether any table has a flowtable, which forwards packets past all later hooks."""
+    return bool(_of_nftables(GET_FLOWTABLE, ""))
+
+
 class Census:
     """How many rules each chain of these tables has now, to tell later whether somebody has taken any away."""
 
     def __init__(self, tables: Collection[Table] = ()) -> None:
         self._tables = frozenset(tables)
         self._chains = _chains(self._tables)
+        self._identities = _identities(self._tables)
 
     def holds(self) -> bool:
-        """Whether no rule is missing. Chains without a hook may have come and gone: those have one rule at least."""
+        """Whether no rule is missing. Chains without a hook may have come and gone: those have one rule at least.
+
+        A table that was disabled does not count, nor one that a reload replaced by a saved copy with outdated ports.
+        """
+        if _identities(self._tables) != self._identities:
+            return False
         now = _chains(self._tables)
         lacks_hook = any(chain.has_hook and key not in now for key, chain in self._chains.items())
         least = {key: chain.rules for key, chain in self._chains.items()}
@@ -65,6 +77,12 @@ def listening_tcp_ports() -> set[int]:
 class _Chain(NamedTuple):
     has_hook: bool
     rules: int
+
+
+def _identities(tables: Collection[Table]) -> dict[Table, tuple[bytes, bytes]]:
+    """Return the handle, which the kernel never reuses, and the flags of each of these tables that exists."""
+    listed = _of_nftables(GET_TABLE, "") if tables else ()
+    return {table: (found[_TABLE_HANDLE], found[_TABLE_FLAGS]) for table, found in listed if table in tables}
 
 
 def _chains(tables: Collection[Table]) -> dict[tuple[Table, bytes], _Chain]:

@@ -11,7 +11,7 @@ from pyswarm.worker.network import netlink
 from pyswarm.worker.network.netlink import attribute, nested, text
 from pyswarm.worker.network.scripts import Table
 
-GET_TABLE, GET_CHAIN, GET_RULE, GET_GENERATION = 1, 4, 7, 16
+GET_TABLE, GET_CHAIN, GET_RULE, GET_GENERATION, GET_FLOWTABLE = 1, 4, 7, 16, 23
 
 _CREATE = 0x400
 _BEGIN, _END, _NFTABLES = 16, 17, 10
@@ -19,6 +19,9 @@ _NEW_ELEMENTS, _DELETE_ELEMENTS = 12, 14
 _FAMILIES = {"": 0, "inet": 1, "ip": 2, "netdev": 5, "bridge": 7, "ip6": 10}
 _FAMILY_WORDS = {number: word for word, number in _FAMILIES.items()}
 _HEAD_BYTES = 4
+
+TABLE_DELETED = _NFTABLES << 8 | 2
+"""The type of the kernel's notification `NFT_MSG_DELTABLE`."""
 
 
 def message(kind: int, family: str, attributes: bytes = b"", *, flags: int = 0) -> bytes:
