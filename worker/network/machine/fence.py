@@ -5,6 +5,7 @@ Frames are judged as they enter the bridge, before any address is translated: a 
 with the gateway at both ends, whether the kernel then bridges it (`bridge-nf-call-iptables`) or routes it. A bridge's
 own `isolated` would keep them apart from each other only, not from containers without networks.
 No other container may use its addresses, nor gets what is for them by telling the machine that it has them.
+Containers on internal networks stay closed to other machines even where `allow-direct-routing` opens all others.
 """
 
 import re
@@ -77,9 +78,14 @@ _CHAINS = {
     ct state new reject with icmpx admin-prohibited
     ct state invalid drop
   }}
+  chain from_outside {{
+    ct status snat,dnat accept
+    ip daddr @answering oifname "{BRIDGE}" drop
+    ip6 daddr @answering6 oifname "{BRIDGE}" drop
+  }}
   chain forward {{
     type filter hook forward priority filter; policy accept;
-    iifname != "{BRIDGE}" accept
+    iifname != "{BRIDGE}" goto from_outside
     ip saddr @answering jump refuse
     ip6 saddr @answering6 jump refuse
     oifname != "{BRIDGE}" accept

@@ -5,9 +5,10 @@ node's networks. Sources are translated by the bridge's own table (machine/plan.
 """
 
 from collections.abc import Iterable
-from ipaddress import IPv4Network
+from ipaddress import IPv4Network, ip_address
 from typing import NamedTuple
 
+from pyswarm.worker.network.firewall.rules import BoundPort
 from pyswarm.worker.network.machine.ipam import address6_of
 from pyswarm.worker.network.machine.plan import FAMILIES, IPV4, IPV6, Family
 from pyswarm.worker.network.own.presence import Presence
@@ -33,6 +34,7 @@ class Entrances(NamedTuple):
     entries: frozenset[Entry] = frozenset()
     gateways: frozenset[tuple[str, int]] = frozenset()
     udp_ports: frozenset[tuple[Family, int]] = frozenset()
+    bound_ports: frozenset[BoundPort] = frozenset()
 
 
 def table_of(family: Family) -> Table:
@@ -43,7 +45,7 @@ TABLES = tuple(map(table_of, FAMILIES))
 
 
 def entrances_of(presence: Presence) -> Entrances:
-    entries, udp_ports = set[Entry](), set[tuple[Family, int]]()
+    entries, udp_ports, bound_ports = set[Entry](), set[tuple[Family, int]](), set[BoundPort]()
     for port in presence.ports:
         family = IPV6 if ":" in port.host_address else IPV4
         target = f"{presence.address if family == IPV4 else address6_of(presence.address)} . {port.target_port}"
@@ -52,12 +54,14 @@ def entrances_of(presence: Presence) -> Entrances:
             entries.add(Entry(family, "anywhere", key, target))
         else:
             entries.add(Entry(family, "at_one", f"{port.host_address} . {key}", target))
+            if not ip_address(port.host_address).is_loopback:
+                bound_ports.add(BoundPort(port.host_address, port.protocol, port.host_port))
         if port.protocol == "udp":
             udp_ports.add((family, port.host_port))
     seats = [seat for seat in presence.seats if seat.is_of_node]
     entries.update(Entry(IPV4, "containers", seat.address, presence.address) for seat in seats)
     gateways = frozenset((seat.network.gateway, IPv4Network(seat.network.subnet).prefixlen) for seat in seats)
-    return Entrances(frozenset(entries), gateways, frozenset(udp_ports))
+    return Entrances(frozenset(entries), gateways, frozenset(udp_ports), frozenset(bound_ports))
 
 
 def change(*, gone: Iterable[Entry], come: Iterable[Entry]) -> str:

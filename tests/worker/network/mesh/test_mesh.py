@@ -27,6 +27,8 @@ from lib.mesh_machines import (
 from msgspec.structs import replace
 
 from pyswarm.proto.model.network_views import OwnPlace, Peer, Share
+from pyswarm.worker.network import dumps
+from pyswarm.worker.network.firewall.rules import TABLE as FIREWALL_TABLE
 from pyswarm.worker.network.mesh import support
 from pyswarm.worker.network.mesh.device import ROUTING_TABLE
 from pyswarm.worker.network.mesh.support import lacks
@@ -363,7 +365,8 @@ def test_a_node_that_has_another_address_is_followed(mesh: Machines):
 def test_nothing_of_the_mesh_is_there_without_a_peer_or_after_leaving(mesh: Machines):
     def traces(node: Node) -> list[str]:
         told = [
-            node.machine.nft("list", "ruleset"),
+            # The firewall names the mesh's device whether it exists or not.
+            *(node.machine.nft(f"list table {t}") for t in node.machine.run(dumps.tables) - {FIREWALL_TABLE}),
             node.machine.ip("link"),
             node.machine.ip("route", "show", "table", "all"),
         ]

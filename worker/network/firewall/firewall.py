@@ -1,0 +1,153 @@
+"""Keep the firewall's table and its tc filter in force. Methods block briefly: call them from one thread."""
+
+from collections.abc import Collection
+from ipaddress import IPv4Network, ip_address
+from pathlib import Path
+from typing import NamedTuple
+
+from pyswarm.proto.errors import Internal
+from pyswarm.proto.log import get_logger
+from pyswarm.worker.network import dumps, scripts
+from pyswarm.worker.network.firewall import fail_closed, rules
+from pyswarm.worker.network.firewall.ip_forwarding import ForwardingTracker
+from pyswarm.worker.network.firewall.rules import TABLE, BoundPort, Members, Policy
+from pyswarm.worker.network.machine.plan import BRIDGE, IPV4, MESH, Family
+from pyswarm.worker.network.nft import PacketFilter
+from pyswarm.worker.network.rtnetlink import Door
+
+log = get_logger(__name__)
+
+
+class FirewallSettings(NamedTuple):
+    """The keys of the same names under `[network]` in config.toml."""
+
+    allow_direct_routing: bool = False
+    ip_forward_no_drop: bool = False
+
+
+DEFAULT_FIREWALL = FirewallSettings()
+
+
+class Firewall:
+    """Create it before anything enables IP forwarding, so that it can tell whether the machine was a router."""
+
+    def __init__(self, packet_filter: PacketFilter, settings: FirewallSettings, *, run: Path, mark: int) -> None:
+        self._filter = packet_filter
+        self._settings = settings
+        self._mark = mark
+        self._door = Door()
+        self._forwarding = ForwardingTracker(run / "ip-forwarding.json", is_needed=self._forwards)
+        self._forwarding.observe()
+        self._gateways: frozenset[str] = frozenset()
+        self._bound_ports: frozenset[BoundPort] = frozenset()
+        self._policy: Policy | None = None
+        self._members: Members | None = None
+        """What the kernel's sets hold; None while the table has to be rewritten."""
+        self._census = dumps.Census()
+        self._generation = 0
+        self._has_flowtables = False
+        self._tc_filter: fail_closed.FailClosedFilter | None = None
+        self._tc_error = ""
+
+    def converge(self, subnets: frozenset[IPv4Network]) -> None:
+        """Create or repair the table and the tc filter for a bridge with these subnets; cheap if nothing changed.
+
+        A periodic check has to call this before it enables forwarding again.
+        """
+        no_transit = self._forwarding.observe()
+        if self._settings.ip_forward_no_drop:
+            no_transit = frozenset()
+        policy = Policy(subnets, self._mark, self._settings.allow_direct_routing, no_transit)
+        if policy != self._policy:
+            self._policy, self._members = policy, None
+        if (generation := self._filter.generation()) != self._generation:
+            if not self._census.holds():
+                log.warning("the node's firewall rules were removed or replaced: restoring them", table=TABLE)
+                self._members = None
+            self._has_flowtables, self._generation = dumps.has_flowtables(), generation
+        self._converge_table()
+        self._converge_tc_filter()
+
+    def protect(self, *, gateways: Collection[str], bound_ports: Collection[BoundPort]) -> None:
+        """Set the gateways of this node's user-defined networks, and the ports that are published on one address."""
+        self._gateways, self._bound_ports = frozenset(gateways), frozenset(bound_ports)
+        self._converge_table()
+
+    def remove(self) -> None:
+        """Remove the table, once the bridge is gone.
+
+        The machine would then route for its neighbours, so forwarding that pyswarm enabled is disabled again, unless
+        there is an interface of other software that may have come to depend on it.
+        """
+        others = [link.name for link in self._door.links() if link.kind in rules.GUEST_LINK_KINDS]
+        if others:
+            log.info("IP forwarding stays as it is: other software may need it", interfaces=others)
+        elif not self._settings.ip_forward_no_drop:
+            self._forwarding.disable_own()
+        self._forwarding.forget()
+        self._policy, self._members, self._census = None, None, dumps.Census()
+        if script := scripts.removal_for_good([TABLE], dumps.tables()):
+            self._filter.run(script)
+
+    def close(self) -> None:
+        """Release descriptors; the table and the filter stay."""
+        self._door.close()
+        if self._tc_filter is not None:
+            self._tc_filter.close()
+            self._tc_filter = None
+
+    def _converge_table(self) -> None:
+        if (policy := self._policy) is None:
+            return
+        old, new = self._members, self._wanted_members()
+        if old == new:
+            return
+        self._members = None
+        if old is None or not self._update_sets(old, new):
+            for script in scripts.replacement(TABLE, lambda name: rules.table(name, policy, new), dumps.tables()):
+                self._filter.run(script)
+            self._census = dumps.Census([TABLE])
+        self._members = new
+
+    def _wanted_members(self) -> Members:
+        if not self._bound_ports:
+            return Members(self._gateways)
+        bound_ports = rules.interface_bound(self._bound_ports, self._door.addresses(), self._door.links())
+        return Members(self._gateways, bound_ports)
+
+    def _update_sets(self, old: Members, new: Members) -> bool:
+        try:
+            self._filter.run(rules.update(TABLE, old=old, new=new))
+        except Internal as error:
+            log.warning("cannot update the node's firewall rules: rewriting them", reason=str(error))
+            return False
+        return True
+
+    def _converge_tc_filter(self) -> None:
+        """The filter is a second line of defence, so a node works without it."""
+        if (bridge := self._door.state(BRIDGE)) is None:
+            return
+        reason = ""
+        try:
+            if self._has_flowtables:
+                reason = "the machine has an nftables flowtable, whose packets bypass the rule that marks them"
+                fail_closed.detach(self._door, bridge.ifindex)
+            else:
+                self._tc_filter = self._tc_filter or fail_closed.FailClosedFilter(self._mark)
+                self._tc_filter.attach(self._door, bridge.ifindex)
+        except OSError as error:
+            reason = str(error)
+        if reason and reason != self._tc_error:
+            log.warning(
+                "no tc filter on the bridge: `nft flush ruleset` would expose containers until the rules are back",
+                reason=reason,
+            )
+        self._tc_error = reason
+
+    def _forwards(self, family: Family) -> bool:
+        """Whether pyswarm forwards a family: IPv6 only once the bridge or the mesh has a routable address of it."""
+        if family == IPV4:
+            return True
+        own = {link.ifindex for link in self._door.links() if link.name in (BRIDGE, MESH)}
+        addresses = (ip_address(each.address) for each in self._door.addresses() if each.link in own)
+        return any(address.version == 6 and not address.is_link_local for address in addresses)

@@ -1,0 +1,156 @@
+"""The nftables table that keeps other machines out of containers and from routing through this node (pure).
+
+A drop in one table is final, so these rules hold whatever ufw, firewalld or Docker accept in theirs.
+"""
+
+from collections.abc import Collection, Iterable
+from ipaddress import IPv4Network, collapse_addresses, ip_interface
+from typing import NamedTuple
+
+from pyswarm.worker.network.machine.ipam import SUBNET6, gateway_of
+from pyswarm.worker.network.machine.plan import BRIDGE, FAMILIES, IPV4, IPV6, MESH, Family
+from pyswarm.worker.network.mesh.ways import way
+from pyswarm.worker.network.routes import GATEWAYS_LINK
+from pyswarm.worker.network.rtnetlink import Address, Link
+from pyswarm.worker.network.scripts import Table, elements
+
+TABLE = Table("inet", "pyswarm_firewall")
+
+GUEST_LINK_KINDS = ("bridge", "openvswitch", "tun", "wireguard", "ovpn", "ovpn-dco", "xfrm")
+"""Kinds of interfaces behind which other software keeps its containers, virtual machines or VPN clients."""
+
+_LIBVIRT_BRIDGES = "virbr*"
+"""libvirt has routed networks, and its own rules decide what may enter them."""
+
+_NFPROTO = {IPV4: "ipv4", IPV6: "ipv6"}
+
+
+class Policy(NamedTuple):
+    """What the chains depend on. `mark` is a mask; `no_transit` has the families for which the node is no router."""
+
+    subnets: frozenset[IPv4Network]
+    mark: int
+    allow_direct_routing: bool
+    no_transit: frozenset[Family]
+
+
+class BoundPort(NamedTuple):
+    """A port that is published on one address of the node."""
+
+    address: str
+    protocol: str
+    port: int
+
+
+class Members(NamedTuple):
+    """What the sets hold: the gateways of this node's user-defined networks, and the ports of `interface_bound`."""
+
+    gateways: frozenset[str] = frozenset()
+    bound_ports: frozenset[BoundPort] = frozenset()
+
+
+def table(name: Table, policy: Policy, members: Members) -> str:
+    """Return a script that creates the table under `name`.
+
+    `new_connections` has the type nat only because the kernel then runs it once per connection and not per packet.
+    """
+    subnets = ", ".join(map(str, collapse_addresses(policy.subnets)))
+    gateways = ", ".join(sorted(map(gateway_of, policy.subnets)))
+    guest_kinds = ", ".join(f'"{kind}"' for kind in GUEST_LINK_KINDS)
+    mesh, mesh6 = (way(family, entry=0, node=0) for family in FAMILIES)
+    on_other_interface = "fib daddr . iif type != local"
+    set_mark = f"meta mark set meta mark | {policy.mark:#x}"
+    no_transit = [f"meta nfproto {_NFPROTO[family]}" for family in FAMILIES if family in policy.no_transit]
+    blocks = {
+        "set gateways": ["type ipv4_addr"],
+        "set bound_ip": ["type ipv4_addr . inet_proto . inet_service"],
+        "set bound_ip6": ["type ipv6_addr . inet_proto . inet_service"],
+        "chain new_connections": [
+            "type nat hook prerouting priority -110; policy accept;",
+            f'iifname {{ "lo", "{BRIDGE}", "{MESH}" }} accept',
+            # Linux answers for any of its addresses on any interface, and ports or resolvers may be bound to these.
+            f"ip daddr {{ {gateways} }} {on_other_interface} drop",
+            f"ip daddr @gateways {on_other_interface} drop",
+            f"ip daddr {mesh}/4 fib daddr type local {on_other_interface} drop",
+            f"ip6 daddr {{ {SUBNET6}, {mesh6}/64 }} fib daddr type local drop",
+            # A spoofed container address would be masqueraded, and a published port would see the gateway.
+            f'fib saddr oifname {{ "{BRIDGE}", "{GATEWAYS_LINK}" }} drop',
+            f"meta iifkind {{ {guest_kinds} }} accept",
+            *(
+                f"{family.word} daddr . meta l4proto . th dport @bound_{family.word} {on_other_interface} drop"
+                for family in FAMILIES
+                if family in policy.no_transit
+            ),
+        ],
+        "chain to_containers": [
+            # Spoofed packets that match an existing connection do not pass `new_connections`.
+            f'ip saddr {{ {subnets} }} fib saddr oifname "{BRIDGE}" drop',
+            f"ip6 saddr {SUBNET6} drop",
+            # The kernel takes these from another machine once DNAT has replaced the destination.
+            "ct original ip daddr 127.0.0.0/8 drop",
+            # Published ports, replies to masqueraded connections, and ICMP errors about either.
+            "accept" if policy.allow_direct_routing else "ct status snat,dnat accept",
+            "drop",
+        ],
+        "chain transit": [
+            "ct state established,related accept",
+            "ct status dnat accept",
+            f"meta iifkind {{ {guest_kinds} }} accept",
+            f'oifname "{_LIBVIRT_BRIDGES}" accept',
+            "drop",
+        ],
+        "chain forward": [
+            "type filter hook forward priority filter - 10; policy accept;",
+            f'iifname "{BRIDGE}" accept',
+            f'oifname "{BRIDGE}" goto to_containers',
+            f'oifname "{MESH}" ct status dnat accept',
+            f'oifname {{ "{MESH}", "{GATEWAYS_LINK}" }} drop',
+            *(f"{family} goto transit" for family in no_transit),
+        ],
+        # The mark tells fail_closed.py that this table exists. It is set last, so no other firewall sees or clears it.
+        "chain mark_routed": [
+            "type filter hook postrouting priority 1000; policy accept;",
+            f'oifname "{BRIDGE}" {set_mark}',
+        ],
+        # With br_netfilter, a hairpin packet that waits for ARP passes the tc filter before the postrouting hook.
+        "chain mark_hairpin": [
+            "type filter hook prerouting priority 1000; policy accept;",
+            f'iifname != "{BRIDGE}" accept',
+            f"ip daddr {{ {subnets} }} ct status dnat {set_mark}",
+            f"ip6 daddr {SUBNET6} ct status dnat {set_mark}",
+        ],
+    }
+    body = "".join(
+        f"  {head} {{\n" + "".join(f"    {line}\n" for line in lines) + "  }\n" for head, lines in blocks.items()
+    )
+    return f"table {name} {{\n{body}}}\n" + update(name, old=Members(), new=members)
+
+
+def update(name: Table, *, old: Members, new: Members) -> str:
+    """Return the script that changes the sets from `old` to `new`; "" if they are equal."""
+    lines = []
+    for verb, these, others in (("delete", old, new), ("add", new, old)):
+        lines.append(elements(verb, name, "gateways", sorted(these.gateways - others.gateways)))
+        for port in sorted(these.bound_ports - others.bound_ports):
+            family = IPV6 if ":" in port.address else IPV4
+            lines.append(elements(verb, name, f"bound_{family.word}", [" . ".join(map(str, port))]))
+    return "".join(lines)
+
+
+def interface_bound(
+    ports: Iterable[BoundPort], addresses: Collection[Address], links: Iterable[Link]
+) -> frozenset[BoundPort]:
+    """Return the ports that may only be reached through the interface that has their address.
+
+    That excludes addresses on loopback and dummy interfaces, which exist to be routed to, and subnets that are on two
+    interfaces, where either one may answer ARP.
+    """
+    routed_to = {link.ifindex for link in links if link.name == "lo" or link.kind == "dummy"}
+    interfaces = [(each.link, ip_interface((each.address, each.prefix_length))) for each in addresses]
+
+    def is_on_one_interface(address: str) -> bool:
+        own = [interface.ip for _, interface in interfaces if str(interface.ip) == address]
+        on_link = {index for index, interface in interfaces if own and own[0] in interface.network}
+        return len(on_link) == 1 and not on_link & routed_to
+
+    return frozenset(port for port in ports if is_on_one_interface(port.address))
