@@ -24,6 +24,8 @@ def _prepare(name: str, root: Path, hosts_file: Path) -> None:
     subprocess.run(["mount", "-t", "tmpfs", "-o", "mode=755,size=64m", "pyswarm-run", str(run)], check=True)
     subprocess.run(["mount", "--bind", str(hosts_file), "/etc/hosts"], check=True)
     subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
+    # A new network namespace copies this from the machine, but a host is to boot like one that is no router.
+    Path("/proc/sys/net/ipv4/ip_forward").write_text("0")
 
 
 def _spawn_supervisor(root: Path) -> subprocess.Popen[bytes]:
