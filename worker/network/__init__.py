@@ -4,6 +4,7 @@ The agent calls `networks.py` alone. What managers tell becomes `views.py`, whic
 and `following.py` hands to each part. A part compares the kernel with the views, does what differs, and looks now and
 then whether others have broken anything (`looking.py`).
 
+    firewall/   keeps other machines out of containers and from routing through the node
     machine/    the bridge to the world, published ports, fences; called through `node_network.py`
     mesh/       published ports whose tasks are on other nodes; run by the machine's side
     overlay/    one namespace that routes all networks and deals out virtual addresses
