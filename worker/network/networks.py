@@ -19,6 +19,7 @@ from pyswarm.proto.paths import NodePaths
 from pyswarm.worker.names.names import Names
 from pyswarm.worker.network import namespaces
 from pyswarm.worker.network.connected import Connected
+from pyswarm.worker.network.firewall.ruleset_monitor import repair_on_table_deletion
 from pyswarm.worker.network.following import Following
 from pyswarm.worker.network.health import network_conditions
 from pyswarm.worker.network.node_network import Joining, NodeNetwork, Ports
@@ -93,6 +94,7 @@ class Networks:
         """Follow what the managers tell, and repair what others break, until cancelled."""
         async with asyncio.TaskGroup() as group:
             group.create_task(self._following.run(), name="follow-views")
+            group.create_task(repair_on_table_deletion(self._machine.look, self._guard.look), name="monitor-ruleset")
             for part in (self._guard, self._overlay, self._machine, self._names, self._lookout):
                 group.create_task(part.keep(), name=f"keep-{type(part).__name__}")
 

@@ -20,6 +20,7 @@ from pyswarm.proto.errors import InvalidArgument, SwarmError
 from pyswarm.proto.log import get_logger
 from pyswarm.proto.model.networks import DataPath, NetworkTrouble
 from pyswarm.proto.paths import NodePaths
+from pyswarm.worker.network.firewall.firewall import DEFAULT_FIREWALL, FirewallSettings
 from pyswarm.worker.network.health import RepairFailures
 from pyswarm.worker.network.looking import keep_looking
 from pyswarm.worker.network.machine.addresses import Addresses
@@ -64,10 +65,13 @@ class NodeNetwork:
         resolver_file: Path = Path("/etc/resolv.conf"),
         data_path: DataPath | None = None,
         mark_bit: int = USUAL.mesh_mark_bit,
+        firewall: FirewallSettings = DEFAULT_FIREWALL,
     ) -> None:
         self.failures = RepairFailures()
         named = _parsed(subnet) if subnet is not None else None
-        self._settings = Settings(namespaces_directory, named, resolver_file, data_path or DataPath(), 1 << mark_bit)
+        self._settings = Settings(
+            namespaces_directory, named, resolver_file, data_path or DataPath(), 1 << mark_bit, firewall
+        )
         self._addresses = Addresses(state_file)
         self._published: dict[str, Ports] = {}
         self._thread = ThreadPoolExecutor(max_workers=1, thread_name_prefix="network")
@@ -87,6 +91,7 @@ class NodeNetwork:
             subnet=settings.subnet or None,
             data_path=data_path,
             mark_bit=settings.mesh_mark_bit,
+            firewall=FirewallSettings(settings.allow_direct_routing, settings.ip_forward_no_drop),
         )
 
     async def start(self, expected: Mapping[str, Ports], own: Collection[Presence] = ()) -> None:
@@ -98,8 +103,9 @@ class NodeNetwork:
             self._addresses.give(presence.id, presence.address, presence.joining)
         members = {task_id: self._member(task_id) for task_id in self._addresses.held}
         self._published = {task_id: ports for task_id, ports in expected.items() if ports and task_id in members}
-        await self._run(lambda: self._side_made().start(members, expected))
-        await self._run(lambda: self._side.entrances.start({each.id: entrances_of(each) for each in own}))
+        # First, so that the firewall which replaces the previous worker's protects the same addresses.
+        await self._run(lambda: self._side_made().entrances.start({each.id: entrances_of(each) for each in own}))
+        await self._run(lambda: self._side.start(members, expected))
         self._is_started = True
         if (views := self._views) is not None:
             await self._unless_it_fails(lambda: self._side.mesh.converge(views))

@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from pyswarm.proto.model.networks import DataPath
+from pyswarm.worker.network.firewall.firewall import Firewall, FirewallSettings
 from pyswarm.worker.network.machine import fence, listeners, routing_switches
 from pyswarm.worker.network.machine.bridge import Bridge
 from pyswarm.worker.network.machine.bridge_rules import BridgeRules
@@ -33,6 +34,7 @@ class Settings(NamedTuple):
     resolver_file: Path
     data_path: DataPath
     mark: int
+    firewall: FirewallSettings
 
 
 class Member(NamedTuple):
@@ -56,6 +58,8 @@ class MachineSide:
 
     def __init__(self, settings: Settings) -> None:
         self._filter = PacketFilter()
+        run = settings.namespaces_directory.parent
+        self._firewall = Firewall(self._filter, settings.firewall, run=run, mark=settings.mark)
         self.bridge = Bridge(settings.namespaces_directory, settings.subnet)
         self._rules = BridgeRules(self._filter, subnets=self._subnets, resolver_file=settings.resolver_file)
         self._tracked = Tracked()
@@ -67,7 +71,7 @@ class MachineSide:
             mark=settings.mark,
             subnets=self._subnets,
         )
-        self.entrances = OwnEntrances(self._filter, self._tracked)
+        self.entrances = OwnEntrances(self._filter, self._tracked, self._firewall)
         self._opened: dict[str, Opened] = {}
         self._once_opened: dict[str, Opened] = {}
         """Connections to a task outlast its ports."""
@@ -76,6 +80,7 @@ class MachineSide:
 
     def start(self, members: Mapping[str, Member], ports: Mapping[str, Ports]) -> None:
         """Take over from a predecessor whose tasks these were, and of which those have ports open."""
+        self._firewall.converge(self.bridge.subnets)
         can_ipv6 = routing_switches.has_ipv6()  # the machine may have been started without since
         members = {task_id: each for task_id, each in members.items() if can_ipv6 or not each.joining.has_ipv6}
         has_ipv6 = any(member.address and member.joining.has_ipv6 for member in members.values())
@@ -130,11 +135,14 @@ class MachineSide:
 
     def leave_subnets_without(self, addresses: Collection[str]) -> None:
         if self.bridge.leave_subnets_without(addresses):
+            self._firewall.converge(self.bridge.subnets)
             self._rules.write_anew()
 
     def look(self) -> None:
         """Restore what others have removed: who loads a firewall's own rules anew may remove all others."""
+        self._firewall.converge(self.bridge.subnets)  # first: it has to see whether forwarding is disabled
         self.bridge.mend()
+        self._firewall.converge(self.bridge.subnets)  # a new bridge needs its tc filter
         generation = self._filter.generation()
         have_rules_changed = generation != self._looked_at
         if self._rules.look(have_rules_changed=have_rules_changed):
@@ -150,9 +158,10 @@ class MachineSide:
         self.entrances.start({})
         self._rules.remove_everything()
         self.bridge.remove()
+        self._firewall.remove()
 
     def close(self) -> None:
-        for door in (self.mesh, self._tracked, self.bridge, self._filter):
+        for door in (self.mesh, self._tracked, self.bridge, self._firewall, self._filter):
             door.close()
 
     def _subnets(self) -> frozenset[IPv4Network]:

@@ -11,6 +11,7 @@ from functools import cache, partial
 from pyswarm.proto.errors import Internal
 from pyswarm.proto.log import get_logger
 from pyswarm.worker.network import dumps, rtnetlink, scripts
+from pyswarm.worker.network.firewall.firewall import Firewall
 from pyswarm.worker.network.machine import listeners
 from pyswarm.worker.network.machine.plan import FAMILIES
 from pyswarm.worker.network.machine.ports import Port
@@ -30,7 +31,8 @@ _NONE = Entrances()
 class OwnEntrances:
     """Tables and link are there from the first container that needs them until the next start."""
 
-    def __init__(self, packet_filter: PacketFilter, tracked: Tracked) -> None:
+    def __init__(self, packet_filter: PacketFilter, tracked: Tracked, firewall: Firewall) -> None:
+        self._firewall = firewall
         self._filter = packet_filter
         self._tracked = tracked
         self._of: dict[str, Entrances] = {}
@@ -43,6 +45,7 @@ class OwnEntrances:
         """Have these be all there are, interrupting nobody."""
         self._of = {id: each for id, each in entrances.items() if each != _NONE}
         self._gateways = Counter(gateway for each in self._of.values() for gateway in each.gateways)
+        self._update_firewall()
         self._write_anew()
         self._converge_gateways()
         with Door() as door:
@@ -58,6 +61,8 @@ class OwnEntrances:
             return
         before = set(self._gateways)
         self._gateways = self._gateways + Counter(wanted.gateways) - Counter(had.gateways)
+        if set(self._gateways) != before or had.bound_ports != wanted.bound_ports:
+            self._update_firewall()
         if set(self._gateways) != before:
             self._converge_gateways()
         self._change(had.entries - wanted.entries, wanted.entries - had.entries)
@@ -72,6 +77,12 @@ class OwnEntrances:
             self._write_anew()
         if self._gateways:
             self._converge_gateways()
+
+    def _update_firewall(self) -> None:
+        self._firewall.protect(
+            gateways=[address for address, _ in self._gateways],
+            bound_ports=[port for each in self._of.values() for port in each.bound_ports],
+        )
 
     def _change(self, gone: Collection[rules.Entry], come: Collection[rules.Entry]) -> None:
         if not self._is_in_doubt and all(rules.table_of(entry.family) in self._tables for entry in come):
