@@ -113,21 +113,21 @@ def sample_pids(cgroups: Sequence[Path], *, proc: Path = PROC, root: Path = CGRO
     yield LimitSample(MACHINE, Usage(limit - threads, limit))
     for cgroup in cgroups:
         for directory in (root / cgroup, root / "pids" / cgroup):
-            if limit := _number(directory / "pids.max"):
-                yield LimitSample(_scope(cgroup), Usage(limit - _number(directory / "pids.current"), limit))
+            if (limit := _number(directory / "pids.max", default=-1)) >= 0:
+                yield LimitSample(_scope(cgroup), Usage(limit - _number(directory / "pids.current"), max(limit, 1)))
 
 
 def _scope(cgroup: Path) -> str:
     return f"the cgroup /{'/'.join(cgroup.parts)}"
 
 
-def _number(file: Path) -> int:
-    """Return the number in a kernel file; 0 if it says "max" or does not exist."""
+def _number(file: Path, *, default: int = 0) -> int:
+    """Return the number in a kernel file; `default` if it says "max" or does not exist."""
     try:
         text = file.read_bytes().strip()
     except _NOT_THERE:
-        return 0
-    return int(text) if text.isdigit() else 0
+        return default
+    return int(text) if text.isdigit() else default
 
 
 def _counters(file: Path) -> dict[str, int]:

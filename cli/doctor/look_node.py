@@ -79,7 +79,8 @@ async def _with_daemons(settings: Settings, node: Node) -> Node:
     troubles = [Trouble(*each["says"].partition("\n")[::2]) for each in daemons if each.get("says")]
     troubles += [
         Trouble(
-            f"{each['name']} does not respond", f"pyswarmd restarts it. See {settings.paths.logs / each['name']}.log."
+            each.get("reason") or f"{each['name']} does not respond",
+            f"pyswarmd restarts it. See {settings.paths.logs / each['name']}.log.",
         )
         for each in daemons
         if each["running"] and not each.get("responding", True) and not each.get("says")

@@ -1,9 +1,10 @@
 """Judge this node and its ways to the managers (pure)."""
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from ipaddress import ip_address
 
-from pyswarm.cli.doctor.facts import Facts, Finding, Level, Reply, Way
+from pyswarm.cli.doctor.facts import Facts, Finding, Level, Node, Reply, Way
+from pyswarm.proto.model.conditions import NodeCondition
 
 SKEW_SECONDS = 2.0
 """From here on logs and events of two nodes are in a wrong order that people notice."""
@@ -30,7 +31,7 @@ def node_findings(facts: Facts) -> Iterator[Finding]:
     yield from found or [Finding("node", "ok", f"a {node.role}" if node.role else "not part of a cluster")]
     if node.role and machine.starts_at_boot is False:
         yield Finding("boot", "warning", "this node does not come back after a boot", "`systemctl enable pyswarmd`")
-    yield from _conditions(facts)
+    yield from condition_findings(facts.node, facts.other_nodes)
     yield from _address(facts)
     if node.standing is not None:
         yield from (Finding("data-path", "error", *trouble) for trouble in node.standing.troubles)
@@ -39,11 +40,11 @@ def node_findings(facts: Facts) -> Iterator[Finding]:
             yield Finding("data-path", "warning", message, "Boot the distribution's own kernel.")
 
 
-def _conditions(facts: Facts) -> Iterator[Finding]:
-    stored = facts.node.standing.conditions if facts.node.standing is not None else ()
-    own = {condition.type: condition for condition in (*reversed(facts.node.conditions), *stored)}
+def condition_findings(node: Node, other_nodes: Iterable[tuple[str, NodeCondition]]) -> Iterator[Finding]:
+    stored = node.standing.conditions if node.standing is not None else ()
+    own = {condition.type: condition for condition in (*reversed(node.conditions), *stored)}
     findings = [Finding("conditions", "error", own[type].summary, own[type].remedy) for type in sorted(own)]
-    for name, condition in facts.other_nodes:
+    for name, condition in other_nodes:
         findings.append(Finding("conditions", "error", f"node {name}: {condition.summary}", condition.remedy))
     yield from findings or [Finding("conditions", "ok", "no node condition was found")]
 

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from pyswarm.manager.orchestrator.slots import age_key, slot_key
 from pyswarm.manager.store.changes import Change, Delete, Plan, Update
 from pyswarm.manager.store.snapshot import Snapshot
-from pyswarm.manager.tasks.conditions import counts_as_attempt
+from pyswarm.manager.tasks.conditions import counts_as_attempt, is_node_fault
 from pyswarm.manager.tasks.placement import is_lost
 from pyswarm.manager.tasks.transitions import desire
 from pyswarm.proto.model.objects import Node, Revision, Service, Task
@@ -119,7 +119,8 @@ def _beyond_history(seen: Snapshot, service: Service, tasks: tuple[Task, ...]) -
     for key, members in dead.items():
         members.sort(key=age_key, reverse=True)
         # The last task of a slot that was given up is how it is known that the slot wants no other.
-        beyond = members[keep if key in filled else max(keep, 1) :]
+        # The backoff after a failure that the node caused is computed from that task.
+        beyond = members[keep if key in filled and not is_node_fault(members[0]) else max(keep, 1) :]
         if beyond and attempts > 0:
             # Tasks that are no attempts must not push those that are out of the history.
             counted = {task.id for task in list(filter(counts_as_attempt, members))[: attempts + 1]}

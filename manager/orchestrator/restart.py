@@ -60,8 +60,10 @@ def retry_after_node_fault(slot: Slot, dead: Task, *, now: float) -> float:
     """
     history = [task for task in slot.tasks if task.attempt <= dead.attempt and not was_withdrawn(task)]
     faults = sum(1 for _ in takewhile(is_node_fault, reversed(history)))
-    if faults == len(history) and slot.tasks[0].attempt > 0:
-        faults += 3  # the history limit has removed earlier tasks, which may have failed in the same way
+    # The history limit may have removed earlier tasks that failed in the same way. Attempt numbers show the gap.
+    previous_attempt = history[-faults - 1].attempt if faults < len(history) else -1
+    missing = dead.attempt - previous_attempt - sum(previous_attempt < t.attempt <= dead.attempt for t in slot.tasks)
+    faults += min(missing, 3)
     delay = (
         0.0 if faults < 2 else min(LEAST_BACKOFF_SECONDS * 2.0 ** min(faults - 2, 40), NODE_FAULT_BACKOFF_SECONDS_MAX)
     )

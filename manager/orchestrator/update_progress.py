@@ -11,7 +11,6 @@ a whole has made no progress for the progress deadline. A global task that waits
 """
 
 from collections.abc import Mapping, Sequence
-from functools import cache, partial
 
 from msgspec import Struct
 
@@ -53,18 +52,15 @@ def progress_of(
     """Return how far the update of a service to its present spec version has come."""
     taken = [slot for slot in slots.values() if any(t.spec_version == service.spec_version for t in slot.tasks)]
     waiting = {slot.key for slot in dirty}
+    stalled = _stalled_slots(service, taken, config, now)
     taken = [slot for slot in taken if slot.key not in waiting]
-    broken: list[Task] = []
+    broken = [task for key, task in stalled.items() if key in waiting]
     moments: list[float] = []
     settled = proven = idle = lapsed = 0
     proven_at = 0.0
-    is_stalled = cache(partial(_is_stalled, service, taken, config, now))
     for slot in taken:
-        culprit = _broken_task(service, slot, config, now)
+        culprit = _broken_task(service, slot, config, now) or stalled.get(slot.key)
         fresh = [t for t in slot.live if t.spec_version == service.spec_version]
-        if culprit is None and not any(t.state is TaskState.RUNNING for t in fresh) and _has_choice_of_node(slot):
-            faults = [t for t in slot.tasks if is_node_fault(t) and t.spec_version == service.spec_version]
-            culprit = faults[-1] if faults and is_stalled() else None
         running_at = max(
             (passed(t.status.timestamp, now=now) for t in fresh if t.state is TaskState.RUNNING), default=None
         )
@@ -110,20 +106,22 @@ def _broken_task(service: Service, slot: Slot, config: UpdateConfig, now: float)
     return None
 
 
-def _has_choice_of_node(slot: Slot) -> bool:
-    return isinstance(slot.key, int)
-
-
 def _waits_for_node_recovery(task: Task) -> bool:
     return task.state is TaskState.PENDING and bool(task.status.node_condition)
 
 
-def _is_stalled(service: Service, taken: Sequence[Slot], config: UpdateConfig, now: float) -> bool:
-    """Return whether no new task has started for the progress deadline, as when the image fits on no node's disk."""
+def _stalled_slots(service: Service, taken: Sequence[Slot], config: UpdateConfig, now: float) -> dict[SlotKey, Task]:
+    """Return the slots whose newest task a node failed to start, if no new task has started for the progress deadline.
+
+    That ends an update to an image that fits on no node's disk. The slots of a global service have no other node.
+    """
+    faults = {slot.key: slot.newest for slot in taken if is_node_fault(slot.newest)}
+    if not faults or not config.progress_deadline_seconds or service.spec.mode.is_per_node:
+        return {}
     starts = (t.status.running_at for slot in taken for t in slot.tasks if t.spec_version == service.spec_version)
-    last_progress = max(service.update_status.started_at, *starts)
+    last_progress = max(service.update_status.started_at or now, *starts)
     allowed = config.progress_deadline_seconds + max(config.delay_seconds, config.monitor_seconds)
-    return bool(config.progress_deadline_seconds) and last_progress + allowed <= now
+    return faults if last_progress + allowed <= now else {}
 
 
 def is_overdue(service: Service, task: Task, config: UpdateConfig, now: float) -> bool:

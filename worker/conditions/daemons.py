@@ -8,7 +8,9 @@ from pyswarm.proto.model.conditions import DAEMON_DEGRADED, DAEMON_UNRESPONSIVE,
 
 RUNTIME: Final = "pyswarm-runtime"
 WORKER: Final = "pyswarm-worker"
-DNS_SERVER: Final = "pyswarm-names"
+
+_TYPES: Final = {RUNTIME: DAEMON_UNRESPONSIVE, "pyswarm-names": DNS_UNAVAILABLE}
+"""Tasks do not depend on the other daemons."""
 
 _SUPERVISOR_DOWN: Final = NodeCondition(
     DAEMON_DEGRADED,
@@ -20,27 +22,27 @@ _SUPERVISOR_DOWN: Final = NodeCondition(
 def runtime_condition(status: Mapping[str, Any] | None, logs: Path) -> NodeCondition:
     """Return the condition for a runtime that does not answer the worker. `status` is pyswarmd's, if it answers."""
     entry = next((each for each in _daemons(status) if each["name"] == RUNTIME), {})
-    return _condition(DAEMON_UNRESPONSIVE, RUNTIME, entry.get("says", ""), logs)
+    return _condition(RUNTIME, entry, logs)
 
 
 def supervisor_conditions(status: Mapping[str, Any] | None, logs: Path) -> Iterator[NodeCondition]:
-    """Yield the conditions of pyswarmd, and of the daemons that only it checks."""
+    """Yield the conditions of pyswarmd, and of the daemons that its watchdog checks."""
     if status is None:
         yield _SUPERVISOR_DOWN
     for entry in _daemons(status):
         # An older pyswarmd does not check whether daemons respond.
-        is_healthy = entry["running"] and entry.get("responding", True) and not entry.get("says")
-        if not is_healthy and entry["name"] not in (RUNTIME, WORKER):
-            type = DNS_UNAVAILABLE if entry["name"] == DNS_SERVER else DAEMON_DEGRADED
-            yield _condition(type, entry["name"], entry.get("says", ""), logs)
+        is_healthy = entry["running"] and entry.get("responding", not entry.get("says"))
+        if not is_healthy and entry["name"] != WORKER:
+            yield _condition(entry["name"], entry, logs)
 
 
 def _daemons(status: Mapping[str, Any] | None) -> list[Mapping[str, Any]]:
     return [] if status is None else status.get("daemons") or []
 
 
-def _condition(type: str, daemon: str, last_words: str, logs: Path) -> NodeCondition:
-    reason, _, remedy = last_words.partition("\n")
-    message = f"{daemon} cannot start: {reason}" if reason else f"{daemon} does not respond"
+def _condition(daemon: str, entry: Mapping[str, Any], logs: Path) -> NodeCondition:
+    type = _TYPES.get(daemon, DAEMON_DEGRADED)
+    error, _, remedy = entry.get("says", "").partition("\n")
+    message = f"{daemon} cannot start: {error}" if error else entry.get("reason") or f"{daemon} does not respond"
     default_remedy = f"pyswarmd restarts it. If the condition stays, read {logs / daemon}.log on that node."
     return NodeCondition(type, message, remedy or default_remedy)
