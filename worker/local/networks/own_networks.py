@@ -6,7 +6,7 @@ no container waits for another's answer.
 
 import asyncio
 import socket
-from collections.abc import Awaitable, Callable, Collection, Iterable
+from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from typing import TYPE_CHECKING
 
@@ -15,7 +15,7 @@ from msgspec.structs import replace
 from pyswarm.proto.codec.node_settings.record import NodeSettings
 from pyswarm.proto.codec.own_ids import is_own_id
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, NotFound
-from pyswarm.proto.model.networks import BRIDGE, DataPath, NetworkSpec
+from pyswarm.proto.model.networks import BRIDGE, NONE, DataPath, NetworkSpec
 from pyswarm.proto.model.objects import Network
 from pyswarm.proto.model.own_containers import OwnContainer, OwnEndpoint, OwnLink, OwnSpec, PortBinding
 from pyswarm.proto.paths import NodePaths
@@ -39,7 +39,7 @@ from pyswarm.worker.local.networks.wishes import OF_CONTAINER
 from pyswarm.worker.local.shared_containers import joinable
 from pyswarm.worker.network.looking import keep_looking
 from pyswarm.worker.network.machine.joining import Joining
-from pyswarm.worker.network.own.presence import Presence
+from pyswarm.worker.network.own.presence import Presence, seated
 from pyswarm.worker.network.wiring import free_link
 
 if TYPE_CHECKING:
@@ -163,19 +163,15 @@ class OwnNetworks:
 
     async def disconnect(self, id: str, spec: OwnSpec, text: str) -> OwnSpec:
         """Return the spec without a network, which may be gone already. A container that runs loses its link."""
-        found = self.catalogue.find(text)
         links = self.links_of(id, spec)
-        number = seating.place_in(links, *((found.id, found.spec.name) if found is not None else (text, text)))
-        if number is None:
-            if found is None and (self.cluster is None or await self.cluster.find(text) is None):
-                raise no_network(text)
+        if (number := await self._index_of(text, links)) is None:
             raise FailedPrecondition(
                 f"container {spec.name} is not connected to network {text}",
                 remedy=f"`pyswarm network inspect {text}` lists those that are.",
             )
         link = links[number]
         if (presence := self._presence(id)) is not None:
-            if presence.alone_on:
+            if presence.alone_on not in ("", NONE):
                 raise FailedPrecondition(
                     f"container cannot be disconnected from {presence.alone_on} network", remedy="Stop it first."
                 )
@@ -183,7 +179,7 @@ class OwnNetworks:
                 presence = network.own.present[id]
                 seats = tuple(seat for seat in presence.seats if seat.network_id != link.network_id)
                 is_on_bridge = presence.is_on_bridge and link.network_name != BRIDGE
-                await network.own.put(seating.seated(presence, seats, is_on_bridge=is_on_bridge))
+                await network.own.put(seated(replace(presence, alone_on=""), seats, is_on_bridge=is_on_bridge))
             await self._left(id, link.network_id, link.network_name)
         return replace(spec, endpoints=spec.endpoints[:number] + spec.endpoints[number + 1 :])
 
@@ -214,7 +210,7 @@ class OwnNetworks:
 
     def ports_of(self, id: str) -> tuple[PortBinding, ...]:
         presence = self._presence(id)
-        return presence.ports if presence is not None else ()
+        return presence.open_ports if presence is not None else ()
 
     def tasks(self) -> list[OwnContainer]:
         network = self.standing.now
@@ -245,6 +241,18 @@ class OwnNetworks:
         if (network := network or self.catalogue.find(endpoint.network)) is None:
             raise no_network(endpoint.network, is_in_cluster=self.cluster is not None)
         return Wanted(endpoint, network, named_address(network, endpoint) if network.subnets else "")
+
+    async def _index_of(self, text: str, links: Sequence[OwnLink]) -> int | None:
+        """Return which link is on the network that `text` names, None if none is. Raises NotFound."""
+        if (number := seating.place_in(links, "", text)) is not None:
+            return number
+        if (found := self.catalogue.find(text)) is None:
+            if (number := seating.place_in(links, text, text)) is not None:
+                return number
+            # A stopped container knows a network of the cluster by name only.
+            if self.cluster is None or (found := await self.cluster.find(text)) is None:
+                raise no_network(text)
+        return seating.place_in(links, found.id, found.spec.name)
 
     async def _attached(self, id: str, spec: OwnSpec, wanted: Wanted) -> Wanted:
         if is_own_id(wanted.network.id):
@@ -277,7 +285,7 @@ class OwnNetworks:
                 if not wanted.is_bridge:
                     link = free_link([presence.joining.link, *(seat.link for seat in seats)])
                     seats += (seating.seat_of(spec, with_address(wanted, network, self.catalogue), link),)
-                await network.own.put(seating.seated(presence, seats, is_on_bridge=is_on_bridge))
+                await network.own.put(seated(presence, seats, is_on_bridge=is_on_bridge))
         await self.tell("connect", wanted.network, container=id)
 
     async def _left(self, id: str, network_id: str, name: str) -> None:

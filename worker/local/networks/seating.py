@@ -1,13 +1,11 @@
 """Decide how a container of one's own is on its networks: seats, the link to the machine, names in /etc/hosts (pure).
 
 Links are numbered in the order of its endpoints. That to the machine is `bridge`'s, or else the last; a container has
-it also on internal networks, where it only answers there.
+it also on internal networks, where it only answers there. On no network it has no link at all.
 """
 
 from collections.abc import Iterable, Iterator, Sequence
 from typing import NamedTuple
-
-from msgspec.structs import replace
 
 from pyswarm.proto.errors import AlreadyExists, FailedPrecondition, InvalidArgument, NotFound
 from pyswarm.proto.model.network_views import NetworkSettings
@@ -16,7 +14,7 @@ from pyswarm.proto.model.objects import Network
 from pyswarm.proto.model.own_containers import OwnEndpoint, OwnLink, OwnSpec
 from pyswarm.worker.local.networks.wishes import check_on_built_in, check_together, is_alone, links_of
 from pyswarm.worker.network.machine.joining import Joining
-from pyswarm.worker.network.own.presence import Presence, Seat
+from pyswarm.worker.network.own.presence import Presence, Seat, seated
 from pyswarm.worker.network.wiring import link_name
 
 
@@ -93,13 +91,6 @@ def at_start(id: str, spec: OwnSpec, wanted: Sequence[Wanted]) -> Presence:
     return seated(presence, seats, is_on_bridge=is_on_bridge)
 
 
-def seated(presence: Presence, seats: tuple[Seat, ...], *, is_on_bridge: bool) -> Presence:
-    """Return a container on these networks, behind the fence that goes with them."""
-    may_call_out = is_on_bridge or any(not seat.network.is_internal for seat in seats)
-    joining = replace(presence.joining, is_apart=not is_on_bridge, may_call_out=may_call_out)
-    return replace(presence, seats=seats, is_on_bridge=is_on_bridge, joining=joining)
-
-
 def running(text: str, present: Iterable[Presence]) -> Presence | None:
     """Return the container that has this name or id, or the only one whose id begins so."""
     found = [each for each in present if each.name == text.removeprefix("/") or each.id.startswith(text)]
@@ -124,10 +115,9 @@ def linked_by(endpoint: OwnEndpoint, present: Iterable[Presence]) -> Iterator[Li
 
 def place_in(links: Sequence[OwnLink], network_id: str, name: str) -> int | None:
     """Return which of a container's links is on the network with that name, or that beginning of an id."""
-    for number, link in enumerate(links):
-        if link.network_name == name or (network_id and link.network_id.startswith(network_id)):
-            return number
-    return None
+    by_name = (number for number, link in enumerate(links) if link.network_name == name)
+    by_id = (number for number, link in enumerate(links) if network_id and link.network_id.startswith(network_id))
+    return next(by_name, next(by_id, None))
 
 
 def check_connectable(spec: OwnSpec, links: Sequence[OwnLink], wanted: Wanted, presence: Presence | None) -> None:

@@ -46,9 +46,9 @@ def joined_as(presence: Presence, network: "Networks", *, linked: tuple[Linked, 
     if presence.alone_on == HOST:
         return OwnJoined(HOST, gateway=_LOOPBACK)
     address = presence.seats[0].address if presence.seats and presence.has_names else presence.address
-    return OwnJoined(
-        str(network.machine.namespace_of(presence.id)), address, presence.gateway, presence.has_names, linked
-    )
+    # One that starts on no network needs the gateway in its resolv.conf and hosts once it is connected.
+    gateway = presence.gateway or ("" if presence.alone_on else network.machine.gateway)
+    return OwnJoined(str(network.machine.namespace_of(presence.id)), address, gateway, presence.has_names, linked)
 
 
 async def way_into(presence: Presence, network: "Networks") -> tuple[str, socket.socket]:

@@ -18,7 +18,7 @@ from pyswarm.worker.network.following import Following
 from pyswarm.worker.network.node_network import NodeNetwork
 from pyswarm.worker.network.overlay.overlay import Overlay
 from pyswarm.worker.network.own.entrance_rules import Entrances, entrances_of
-from pyswarm.worker.network.own.presence import Presence, Seat, arrivals, departures
+from pyswarm.worker.network.own.presence import Presence, Seat, arrivals, departures, seated
 from pyswarm.worker.network.own.presence_files import PresenceFiles
 from pyswarm.worker.network.own_name import lead_ports_to
 from pyswarm.worker.network.rtnetlink import GONE, Door, Route
@@ -72,7 +72,7 @@ class OwnContainers:
             if had is None:
                 await self._clear(wanted)
             elif _has_namespace(had):
-                await self._turn(wanted, had)
+                await self._roll_back(wanted, had)
             raise
         self.present[made.id] = made
         return made
@@ -88,10 +88,18 @@ class OwnContainers:
         """Take all containers off the cluster's networks."""
         for presence in list(self.present.values()):
             if (seats := tuple(seat for seat in presence.seats if seat.is_of_node)) != presence.seats:
-                await self.put(replace(presence, seats=seats))
+                await self.put(seated(presence, seats, is_on_bridge=presence.is_on_bridge))
+
+    async def _roll_back(self, wanted: Presence, had: Presence) -> None:
+        restored = self.present[had.id] = await self._turn(wanted, had)
+        if restored != had:  # a link that had to be made again may have another address
+            self._files.write(restored)
 
     async def _turn(self, had: Presence | None, wanted: Presence) -> Presence:
         id, before = wanted.id, had.seats if had is not None else ()
+        is_relinked = had is not None and had.joining.link != wanted.joining.link
+        if is_relinked:
+            await self._machine.let_in(id, Entrances())  # before its address is free for another container
         attached = await self._machine.attach(id, wanted.joining)
         made = replace(wanted, address=attached.address, gateway=attached.gateway)
         gone, come = [s for s in before if s not in made.seats], [s for s in made.seats if s not in before]
@@ -102,7 +110,7 @@ class OwnContainers:
             await self._following.apply(arrivals([made], self._following.views))
         for seat in come:
             await self._plug(id, seat)
-        if gone or come:
+        if gone or come or is_relinked:
             asks_from = await asyncio.to_thread(_lead, made, attached.namespace, gone)
             await self._admit(made, attached.namespace, asks_from)
         if before or made.seats or made.ports:
@@ -154,6 +162,8 @@ def _lead(presence: Presence, namespace: Path, gone: Collection[Seat]) -> str:
 
     Return the address that its questions for names come from, "" if it is on no network that has names.
     """
+    if not presence.joining.link:
+        return ""  # the routes went with the link
 
     def route() -> str:
         with Door() as door:

@@ -46,7 +46,7 @@ TABLES = tuple(map(table_of, FAMILIES))
 
 def entrances_of(presence: Presence) -> Entrances:
     entries, udp_ports, bound_ports = set[Entry](), set[tuple[Family, int]](), set[BoundPort]()
-    for port in presence.ports:
+    for port in presence.open_ports:
         family = IPV6 if ":" in port.host_address else IPV4
         target = f"{presence.address if family == IPV4 else address6_of(presence.address)} . {port.target_port}"
         key = f"{port.protocol} . {port.host_port}"

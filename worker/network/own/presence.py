@@ -3,6 +3,7 @@
 from collections.abc import Iterable
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from pyswarm.proto.codec.own_ids import is_own_id
 from pyswarm.proto.model.network_views import Endpoint, NetworkNews, NetworkSettings, Share
@@ -10,6 +11,7 @@ from pyswarm.proto.model.networks import NetworkTrouble
 from pyswarm.proto.model.own_containers import PortBinding
 from pyswarm.worker.network.machine.joining import Joining
 from pyswarm.worker.network.views import News, Views
+from pyswarm.worker.network.wiring import free_link
 
 
 class Seat(Struct, frozen=True, omit_defaults=True):
@@ -31,6 +33,8 @@ class Seat(Struct, frozen=True, omit_defaults=True):
 class Presence(Struct, frozen=True, omit_defaults=True):
     """One that is `alone_on` host or "container:ID" has no namespace of its own; one on none has no link.
 
+    Nor has one that was disconnected from its last network. Its `ports` stay reserved, and are closed.
+
     `address` and `gateway` are those of its link to the machine. `has_names`: its resolv.conf names our server.
     """
 
@@ -46,6 +50,24 @@ class Presence(Struct, frozen=True, omit_defaults=True):
     dns_servers: tuple[str, ...] = ()
     dns_search: tuple[str, ...] = ()
     has_names: bool = False
+
+    @property
+    def open_ports(self) -> tuple[PortBinding, ...]:
+        return self.ports if self.joining.link else ()
+
+
+def seated(presence: Presence, seats: tuple[Seat, ...], *, is_on_bridge: bool) -> Presence:
+    """Return a container on these networks, with the link to the machine and the fence that go with them."""
+    joining = presence.joining
+    if seats or is_on_bridge:
+        if not joining.link:
+            has_ipv6 = joining.has_ipv6 or any(seat.network.subnet6 for seat in seats)
+            joining = Joining(link=free_link([seat.link for seat in seats]), has_ipv6=has_ipv6)
+        may_call_out = is_on_bridge or any(not seat.network.is_internal for seat in seats)
+        joining = replace(joining, is_apart=not is_on_bridge, may_call_out=may_call_out)
+    else:
+        joining = Joining(link="", has_ipv6=joining.has_ipv6)  # its IPv6 ports need that when it is connected again
+    return replace(presence, seats=seats, is_on_bridge=is_on_bridge, joining=joining)
 
 
 def arrivals(presences: Iterable[Presence], views: Views) -> News:
@@ -76,7 +98,7 @@ def departures(seats: Iterable[Seat], views: Views) -> News:
 
 def shadowing(present: Iterable[Presence], shares: Iterable[Share]) -> tuple[NetworkTrouble, ...]:
     """Return which published ports of services lead to containers of one's own on this node: those come first."""
-    holders = {(port.host_port, port.protocol): each.name for each in present for port in each.ports}
+    holders = {(port.host_port, port.protocol): each.name for each in present for port in each.open_ports}
     both = sorted(holders.keys() & {(share.port, share.protocol) for share in shares}) if holders else []
     if not both:
         return ()
