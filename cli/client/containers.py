@@ -9,8 +9,10 @@ from pyswarm.cli.client.runtime import CALL_TIMEOUT_SECONDS, CHUNK_BYTES, Runtim
 from pyswarm.cli.settings import Settings
 from pyswarm.cli.view.container_json import container_json
 from pyswarm.cli.view.containers import StoredContainer, published_at
+from pyswarm.proto.codec.docker import container_list
 from pyswarm.proto.codec.docker.container_json import inspect_json
-from pyswarm.proto.codec.docker.container_state import Seen
+from pyswarm.proto.codec.docker.container_state import Seen, joined
+from pyswarm.proto.codec.docker.filters import Filters
 from pyswarm.proto.codec.name_resolution import (
     named_candidate,
     resolve,
@@ -40,14 +42,24 @@ class ContainersClient:
         answer = await self._stub.ListContainers(pb.ListContainersRequest(), timeout=CALL_TIMEOUT_SECONDS)
         return [_container(message) for message in answer.containers]
 
-    async def listed(self) -> list[StoredContainer]:
-        """The same with what the worker knows of containers of one's own: ports, and who is about to be restarted."""
+    async def listed(self, filters: Filters | None = None, *, with_stopped: bool = True) -> list[StoredContainer]:
+        """Return those that match, with what the worker knows of them: ports, and who is about to be restarted."""
+        filters = filters or Filters()
+        containers, images = await self.snapshot(filters)
+        matching = container_list.chosen(containers, images, filters, every=with_stopped)
+        return [_container(each.container, each.own if each.is_own else None) for each in matching]
+
+    async def snapshot(self, filters: Filters) -> tuple[list[Seen], container_list.Images]:
+        """Return the containers as Docker's API lists them, and the images if the filters need them."""
         answer = await self._stub.ListContainers(pb.ListContainersRequest(), timeout=CALL_TIMEOUT_SECONDS)
-        records: Mapping[str, local_pb2.OwnContainer] = {}
-        if any(message.config.restartable for message in answer.containers):
+        records = local_pb2.ListOwnContainersResponse()
+        has_standalone = any(message.config.restartable for message in answer.containers)
+        if has_standalone or any(key in filters for key in container_list.NEED_WORKER):
             async with connect_own(self._settings) as own:
-                records = {record.id: record for record in (await own.records()).containers}
-        return [_container(message, records.get(message.id)) for message in answer.containers]
+                records = await own.records()
+        needs_images = any(key in filters for key in container_list.NEED_IMAGES)
+        images = await self._runtime.image_details() if needs_images else []
+        return joined(answer.containers, records), {image.id: image for image in images}
 
     async def get(self, name: str) -> pb.Container:
         """Return the container that a name, slot, id or prefix means. Raises NotFound, InvalidArgument."""

@@ -2,15 +2,17 @@
 
 import json
 from collections.abc import AsyncIterator, Sequence
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from typing import Any, BinaryIO, cast
 
 from pyswarm.cli.client.here import must_be_here
 from pyswarm.cli.client.local_socket import is_served
 from pyswarm.cli.client.worker import have_served
 from pyswarm.cli.settings import Settings
-from pyswarm.cli.view.images import StoredImage
+from pyswarm.cli.view.images import StoredImage, split_reference
 from pyswarm.cli.view.volumes import StoredVolume
+from pyswarm.proto.codec.docker import image_list, volume_json
+from pyswarm.proto.codec.docker.filters import Filters
 from pyswarm.proto.errors import FailedPrecondition, PermissionDenied, Unavailable
 from pyswarm.proto.model.spec import VolumeSpec
 from pyswarm.proto.rpc.client import open_unix_channel
@@ -31,6 +33,19 @@ class RuntimeClient:
     async def images(self) -> list[StoredImage]:
         answer = await self._stub.ListImages(pb.ListImagesRequest(), timeout=CALL_TIMEOUT_SECONDS)
         return [_image(message) for message in answer.images]
+
+    async def image_details(self) -> list[pb.Image]:
+        """Return the images with their labels and layers, as filters need them."""
+        request = pb.ListImagesRequest(with_details=True)
+        return list((await self._stub.ListImages(request, timeout=CALL_TIMEOUT_SECONDS)).images)
+
+    async def matching_images(self, filters: Filters, *, now: float) -> list[StoredImage]:
+        """Return the images that match, each with the names that do. Raises InvalidArgument, NotFound."""
+        images = await self.image_details()
+        for image in images:
+            # The list shows an image that a task pulled as TAG@DIGEST under its tag.
+            image.references[:] = dict.fromkeys(_listed_name(name) for name in image.references)
+        return [_image(image) for image in image_list.chosen(images, filters, now)]
 
     async def image_config(self, image_id: str) -> dict[str, Any]:
         """Return the config that an image was pushed with."""
@@ -95,9 +110,14 @@ class RuntimeClient:
         answer = await self._stub.RemoveImage(request, timeout=CALL_TIMEOUT_SECONDS)
         return list(answer.untagged), list(answer.deleted)
 
-    async def volumes(self) -> list[StoredVolume]:
-        answer = await self._stub.ListVolumes(pb.ListVolumesRequest(), timeout=CALL_TIMEOUT_SECONDS)
-        return [_volume(message) for message in answer.volumes]
+    async def volumes(self, filters: Filters | None = None) -> list[StoredVolume]:
+        return [_volume(message) for message in volume_json.chosen(await self.volume_details(), filters or Filters())]
+
+    async def volume_details(self) -> list[pb.Volume]:
+        return list((await self._stub.ListVolumes(pb.ListVolumesRequest(), timeout=CALL_TIMEOUT_SECONDS)).volumes)
+
+    async def add_event(self, event: pb.ContainerEvent) -> None:
+        await self._stub.TellEvent(event, timeout=CALL_TIMEOUT_SECONDS)
 
     async def create_volume(self, name: str, volume: VolumeSpec) -> None:
         request = pb.CreateVolumeRequest(name=name, labels=volume.labels, driver=volume.driver, options=volume.options)
@@ -144,6 +164,18 @@ async def runtime_channel(settings: Settings, *, starts: bool = False) -> AsyncI
             if error.message.endswith("it is open to nobody"):
                 raise OlderRuntime("this node's runtime is of an older version, which cannot do that") from error
             raise
+
+
+async def report_event(settings: Settings, event: pb.ContainerEvent) -> None:
+    """Add an event to this node's, if its runtime is up and recent enough to keep them."""
+    if not settings.host:
+        with suppress(Unavailable, OlderRuntime):
+            async with connect_runtime(settings) as runtime:
+                await runtime.add_event(event)
+
+
+def _listed_name(name: str) -> str:
+    return name.partition("@")[0] if split_reference(name)[1] else name
 
 
 def _image(message: pb.Image) -> StoredImage:

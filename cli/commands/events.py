@@ -1,7 +1,7 @@
 """`pyswarm events`."""
 
 import asyncio
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from functools import partial
 
 import click
@@ -23,6 +23,11 @@ from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.cli.view.facts import rfc3339
 from pyswarm.proto.clock import SYSTEM_CLOCK
 from pyswarm.proto.codec.docker.events import cluster_event_json
+from pyswarm.proto.codec.docker.filters import Filters
+from pyswarm.proto.codec.name_resolution import (
+    any_refers_to,
+    named_candidate,
+)
 from pyswarm.proto.v1 import control_pb2 as pb
 
 _BY_TYPE = ("node", "service", "network", "secret", "config", "stack", "task")
@@ -46,12 +51,10 @@ def events(settings: Settings, since: str, until: str, filters: Sequence[str], f
     run(told)
 
 
-async def _tell(
-    settings: Settings, *, since: float, until: float, wanted: Mapping[str, Sequence[str]], format_: str
-) -> None:
+async def _tell(settings: Settings, *, since: float, until: float, wanted: Filters, format_: str) -> None:
     left = until - SYSTEM_CLOCK.now() if until else None
     async with connect(settings) as client:
-        ask = partial(client.events, until=until, kinds=wanted.get("type", ()))
+        ask = partial(client.events, until=until, kinds=wanted.values("type"))
         now = SYSTEM_CLOCK.now()
         stream = follow_events(lambda at: ask(since=at), since=since, now=now, is_event=lambda event: bool(event.type))
         try:
@@ -71,11 +74,14 @@ def _warn_of_a_gap(remembered_since: float, since: float) -> None:
         say(f"Warning: this manager remembers what happened since {rfc3339(remembered_since)} only")
 
 
-def _is_wanted(event: pb.ClusterEvent, wanted: Mapping[str, Sequence[str]]) -> bool:
+def _is_wanted(event: pb.ClusterEvent, wanted: Filters) -> bool:
     """Filters of one key are alternatives, those of different keys must all hold."""
     attributes = event.attributes
-    for key, values in wanted.items():
-        if key == "event":
+    for key, values in wanted.given.items():
+        if key == "task" and event.type == "task":
+            task = named_candidate(event.id, f"{attributes['name']}.{event.id}", nodes=[attributes.get("node", "")])
+            found = {value for value in values if any_refers_to([value], task)}
+        elif key == "event":
             found = {event.action}
         elif key == "id":
             found = {value for value in values if event.id.startswith(value)}

@@ -36,11 +36,10 @@ from pyswarm.cli.view.payloads import (
 from pyswarm.cli.view.table import Column
 from pyswarm.proto.clock import SYSTEM_CLOCK
 from pyswarm.proto.codec.docker.cluster.payload_json import payload_json
+from pyswarm.proto.codec.docker.cluster.selection import PAYLOAD_FILTERS
 from pyswarm.proto.codec.validate_payload import BYTES_MAX, validate_payload
 from pyswarm.proto.errors import SwarmError
 from pyswarm.proto.model.spec import ConfigSpec, SecretSpec
-
-FILTERS = ("id", "name", "label")
 
 Find = Callable[[ControlClient, Sequence[str]], Awaitable[Sequence[Payload]]]
 Make = Callable[[ControlClient, str, dict[str, str], bytes, str], Awaitable[Payload]]
@@ -92,7 +91,7 @@ def _group(kind: str, columns: Sequence[Column], find: Find, make: Make, remove:
     @quiet_option
     @pass_settings
     def list_all(settings: Settings, filters: Sequence[str], format_: str, quiet: bool) -> None:
-        wanted = parse_filters(filters, FILTERS)
+        wanted = parse_filters(filters, PAYLOAD_FILTERS)
 
         async def found() -> Sequence[Payload]:
             async with connect(settings) as client:

@@ -1,6 +1,6 @@
 """`container prune` and `system prune`: make room on this node."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 
 import click
 
@@ -8,21 +8,20 @@ from pyswarm.cli.client.containers import connect_containers
 from pyswarm.cli.client.here import must_be_here
 from pyswarm.cli.client.local_socket import is_served
 from pyswarm.cli.client.run import run
+from pyswarm.cli.client.runtime import report_event
 from pyswarm.cli.commands.images.build_cache import prune_cache
 from pyswarm.cli.commands.images.image_prune import remove_images
 from pyswarm.cli.commands.networks.network import remove_unused_networks
 from pyswarm.cli.commands.shared import echo_each_failure, failures_of, parse_filters
 from pyswarm.cli.commands.volume import remove_volumes, unused_volumes
-from pyswarm.cli.flags.since import earliest
 from pyswarm.cli.noun import Command
 from pyswarm.cli.settings import Settings, pass_settings
-from pyswarm.cli.view.filters import labels_match
 from pyswarm.proto.clock import SYSTEM_CLOCK
+from pyswarm.proto.codec.docker.filters import Filters
+from pyswarm.proto.codec.docker.prune import COMMON_FILTERS, build_cache_request, prune_event, select_containers
 from pyswarm.proto.codec.human import size
 from pyswarm.proto.errors import SwarmError
-from pyswarm.proto.v1 import build_pb2
 
-_FILTERS = ("until", "label", "label!")
 _filter_option = click.option(
     "--filter", "filters", multiple=True, metavar="KEY=VALUE", help="Only what matches: until=TIME, label=NAME[=VALUE]"
 )
@@ -33,7 +32,7 @@ _filter_option = click.option(
 @_filter_option
 @pass_settings
 def prune_containers(settings: Settings, force: bool, filters: Sequence[str]) -> None:
-    wanted = parse_filters(filters, _FILTERS)
+    wanted = parse_filters(filters, COMMON_FILTERS)
     if not force:
         click.confirm("This removes all containers that have ended, with their logs. Go on?", abort=True, err=True)
     freed, failures = run(_remove_containers(settings, wanted))
@@ -41,19 +40,12 @@ def prune_containers(settings: Settings, force: bool, filters: Sequence[str]) ->
     echo_each_failure(failures)
 
 
-async def _remove_containers(settings: Settings, wanted: Mapping[str, Sequence[str]]) -> tuple[int, list[SwarmError]]:
+async def _remove_containers(settings: Settings, wanted: Filters) -> tuple[int, list[SwarmError]]:
     """Remove those that have ended; return how many bytes they had, and what failed."""
-    before, removed = earliest(wanted.get("until", ()), now=SYSTEM_CLOCK.now()), []
+    removed: list[str] = []
     async with connect_containers(settings) as client:
-        # A task's that is created and does not run yet is about to start.
-        ended = [
-            each.id
-            for each in await client.listed()
-            if (each.state == "exited" or (each.state == "created" and each.is_own))
-            and each.created_at < before
-            and labels_match(wanted.get("label", ()), each.labels)
-            and not any(labels_match([text], each.labels) for text in wanted.get("label!", ()))
-        ]
+        selected = select_containers(*await client.snapshot(wanted), wanted, now=SYSTEM_CLOCK.now())
+        ended = [each.container.id for each in selected]
         sizes = await client.written_bytes() if ended else {}
 
         async def remove(container_id: str) -> None:
@@ -63,7 +55,9 @@ async def _remove_containers(settings: Settings, wanted: Mapping[str, Sequence[s
         failures = await failures_of(ended, remove)
     if removed:
         click.echo("\n".join(["Deleted Containers:", *removed, ""]))
-    return sum(sizes.get(container_id, 0) for container_id in removed), failures
+    freed = sum(sizes.get(container_id, 0) for container_id in removed)
+    await report_event(settings, prune_event("container", freed))
+    return freed, failures
 
 
 @click.command(
@@ -80,7 +74,7 @@ async def _remove_containers(settings: Settings, wanted: Mapping[str, Sequence[s
 @pass_settings
 def prune_system(settings: Settings, everything: bool, force: bool, volumes: bool, filters: Sequence[str]) -> None:
     must_be_here(settings)
-    wanted = parse_filters(filters, _FILTERS)
+    wanted = parse_filters(filters, COMMON_FILTERS)
     is_manager = is_served(settings.paths.manager_socket)
     if not force:
         which = "every image that no container uses" if everything else "images without a name"
@@ -97,14 +91,9 @@ def prune_system(settings: Settings, everything: bool, force: bool, volumes: boo
     except SwarmError as error:
         # A full disk may be why the manager does not answer: images still have to go.
         failures.append(error)
-    before = earliest(wanted.get("until", ()), now=SYSTEM_CLOCK.now())
-    if volumes and (left := unused_volumes(settings, wanted, with_named=False, before=before)):
-        failures += remove_volumes(settings, left)
-    # What labels images have is not known here: a filter for them is one for containers.
-    if not wanted.keys() - {"until"}:
-        of_images, more = run(remove_images(settings, everything=everything, before=before))
-        unused = max(0.0, SYSTEM_CLOCK.now() - before)
-        of_builds = run(prune_cache(settings, build_pb2.PruneBuildCacheRequest(all=everything, unused_seconds=unused)))
-        freed, failures = freed + of_images + of_builds, failures + more
-    click.echo(f"Total reclaimed space: {size(freed)}")
-    echo_each_failure(failures)
+    if volumes and (unused := unused_volumes(settings, wanted)):
+        failures += remove_volumes(settings, unused)
+    freed_by_images, image_failures = run(remove_images(settings, wanted, everything=everything))
+    request = build_cache_request(wanted, everything=everything, keep_bytes=0, now=SYSTEM_CLOCK.now())
+    click.echo(f"Total reclaimed space: {size(freed + freed_by_images + run(prune_cache(settings, request)))}")
+    echo_each_failure(failures + image_failures)

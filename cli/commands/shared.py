@@ -15,6 +15,7 @@ from pyswarm.cli.output import write_raw
 from pyswarm.cli.view.facts import rfc3339
 from pyswarm.cli.view.table import Column, Row, render_list
 from pyswarm.cli.view.templates import compile_escaping
+from pyswarm.proto.codec.docker.filters import Filters
 from pyswarm.proto.codec.template import compiled, unescape
 from pyswarm.proto.codec.text_encoding import encoding_of
 from pyswarm.proto.errors import InvalidArgument, SwarmError
@@ -110,8 +111,8 @@ def echo_objects(objects: Sequence[Mapping[str, Any]], format_: str) -> None:
 
 def parse_filters(
     texts: Sequence[str], known: Sequence[str], *, choices: Mapping[str, Sequence[str]] = MappingProxyType({})
-) -> Mapping[str, Sequence[str]]:
-    """Return {key: values} of `key=value` filters.
+) -> Filters:
+    """Return the filters that `key=value` options give.
 
     Raises InvalidArgument for a key the list does not know, and for a value that is none of its `choices`: a script
     would take a typing error for an empty list.
@@ -125,7 +126,7 @@ def parse_filters(
         if value not in choices.get(key, (value,)):
             raise InvalidArgument(f'invalid filter "{text}"', remedy=f"Use one of {', '.join(choices[key])}.")
         filters.setdefault(key, []).append(value)
-    return filters
+    return Filters({key: tuple(dict.fromkeys(values)) for key, values in filters.items()})
 
 
 def content_of(file: str, *, most: int) -> bytes:

@@ -1,13 +1,12 @@
 """`pyswarm volume …`: the volumes on this node."""
 
-import math
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 
 import click
 
 from pyswarm.cli.client.run import run
-from pyswarm.cli.client.runtime import RuntimeClient, connect_runtime
+from pyswarm.cli.client.runtime import RuntimeClient, connect_runtime, report_event
 from pyswarm.cli.commands.shared import (
     echo_each_failure,
     echo_list,
@@ -21,6 +20,10 @@ from pyswarm.cli.commands.shared import (
 from pyswarm.cli.noun import Noun
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.cli.view.volumes import VOLUME_COLUMNS, StoredVolume, volume_json, volume_rows
+from pyswarm.proto.clock import SYSTEM_CLOCK
+from pyswarm.proto.codec.docker.filters import Filters
+from pyswarm.proto.codec.docker.prune import VOLUME_FILTERS, VolumeSelection, prune_event, select_volumes
+from pyswarm.proto.codec.docker.volume_json import FILTERS
 from pyswarm.proto.codec.problems import raise_if_any
 from pyswarm.proto.codec.volume_options import volume_problems
 from pyswarm.proto.entropy import SYSTEM_ENTROPY
@@ -40,19 +43,8 @@ def volume() -> None:
 @quiet_option
 @pass_settings
 def list_volumes(settings: Settings, filters: Sequence[str], format_: str, quiet: bool) -> None:
-    wanted = parse_filters(filters, ("name", "dangling", "label"))
-    found = [each for each in run(_all(settings)) if _matches(each, wanted)]
+    found = run(_all(settings, parse_filters(filters, FILTERS)))
     echo_list(volume_rows(found), VOLUME_COLUMNS, format_=format_, quiet=quiet, id_key="Name")
-
-
-def _matches(found: StoredVolume, wanted: Mapping[str, Sequence[str]]) -> bool:
-    labels = {text for key, value in found.labels.items() for text in (key, f"{key}={value}")}
-    return (
-        not any(text in labels for text in wanted.get("label!", ()))
-        and any(text in found.name for text in wanted.get("name", ("",)))
-        and all((text in ("true", "1")) is not bool(found.containers) for text in wanted.get("dangling", ()))
-        and all(text in labels for text in wanted.get("label", ()))
-    )
 
 
 @volume.command(help="Make a volume. Services make those that they name by themselves.")
@@ -108,10 +100,14 @@ def remove(settings: Settings, force: bool, names: Sequence[str]) -> None:
 @click.option("--filter", "filters", multiple=True, metavar="label=NAME[=VALUE]", help="Only those with a label")
 @pass_settings
 def prune(settings: Settings, with_named: bool, force: bool, filters: Sequence[str]) -> None:
-    unused = unused_volumes(settings, parse_filters(filters, ("label",)), with_named=with_named)
+    wanted = parse_filters(filters, VOLUME_FILTERS)
+    wanted = wanted.adding("all", "true") if with_named else wanted
+    unused = unused_volumes(settings, wanted)
     if not unused:
         click.echo(
-            "Nothing to remove." if with_named else "Nothing to remove: volumes with a name are kept without -a."
+            "Nothing to remove."
+            if wanted.flag("all")
+            else "Nothing to remove: volumes with a name are kept without -a."
         )
         return
     if not force:
@@ -119,39 +115,44 @@ def prune(settings: Settings, with_named: bool, force: bool, filters: Sequence[s
     echo_each_failure(remove_volumes(settings, unused))
 
 
-def unused_volumes(
-    settings: Settings, wanted: Mapping[str, Sequence[str]], *, with_named: bool, before: float = math.inf
-) -> list[str]:
+def unused_volumes(settings: Settings, filters: Filters) -> list[str]:
     """Return the names of the volumes that a prune removes, and say why others that no container has stay."""
-    with_data = read_kept_volumes(settings.paths.kept_volumes_file)
-    unused = []
-    for each in run(_all(settings)):
-        is_meant = (with_named or each.is_anonymous) and each.created_at < before and _matches(each, wanted)
-        if each.containers or not is_meant:
-            continue
-        if each.name in with_data:
-            click.echo(f"{each.name} is kept: service {with_data[each.name]} has its data in it.", err=True)
-        elif each.driver:
-            click.echo(f"{each.name} is kept: other nodes may have it from {each.driver}, too.", err=True)
-        else:
-            unused.append(each.name)
-    return unused
+    service_data = read_kept_volumes(settings.paths.kept_volumes_file)
+
+    async def select() -> VolumeSelection:
+        async with connect_runtime(settings) as runtime:
+            volumes = await runtime.volume_details()
+        return select_volumes(volumes, filters, service_data=service_data, now=SYSTEM_CLOCK.now())
+
+    selection = run(select())
+    for name, reason in selection.spared.items():
+        click.echo(f"{name} is kept: {reason}.", err=True)
+    return selection.removed
 
 
 def remove_volumes(settings: Settings, names: Sequence[str]) -> list[SwarmError]:
     """Remove and list them; return what failed."""
 
-    async def remove_one(runtime: RuntimeClient, name: str) -> None:
-        await runtime.remove_volume(name)
-        click.echo(name)
+    async def remove_all() -> list[SwarmError]:
+        async with connect_runtime(settings) as runtime:
+            sizes, removed = (await runtime.disk_usage()).volumes, []
+
+            async def remove_one(name: str) -> None:
+                await runtime.remove_volume(name)
+                removed.append(name)
+                click.echo(name)
+
+            failures = await failures_of(names, remove_one)
+        await report_event(settings, prune_event("volume", sum(sizes.get(name, 0) for name in removed)))
+        return failures
 
     click.echo("Deleted Volumes:")
-    return run(_each(settings, names, remove_one))
+    return run(remove_all())
 
 
-async def _all(settings: Settings) -> list[StoredVolume]:
+async def _all(settings: Settings, filters: Filters | None = None) -> list[StoredVolume]:
     async with connect_runtime(settings) as runtime:
-        return await runtime.volumes()
+        return await runtime.volumes(filters)
 
 
 async def _each(

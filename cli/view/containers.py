@@ -1,7 +1,6 @@
 """`container ls`."""
 
 import json
-import re
 from collections.abc import Mapping, Sequence
 from types import MappingProxyType
 
@@ -11,7 +10,6 @@ from pyswarm.cli.view.facts import rfc3339
 from pyswarm.cli.view.table import Row, column
 from pyswarm.proto.codec.human import ago, length, size
 from pyswarm.proto.codec.image_reference import without_digest
-from pyswarm.proto.errors import NotFound
 from pyswarm.proto.v1 import local_pb2
 
 CONTAINER_COLUMNS = (
@@ -73,60 +71,6 @@ def container_rows(
     return [
         {**_row(container, now, no_trunc), "Size": size(sizes.get(container.id, 0), 4)} for container in newest_first
     ]
-
-
-def made_between(containers: Sequence[StoredContainer], filters: Mapping[str, Sequence[str]]) -> list[StoredContainer]:
-    """Return those that were made before and since others, as the filters of these names say. Raises NotFound."""
-    before, since = (
-        [_named(containers, name).created_at for name in filters.get(key, ())] for key in ("before", "since")
-    )
-    return [
-        one
-        for one in containers
-        if all(one.created_at < moment for moment in before) and all(one.created_at > moment for moment in since)
-    ]
-
-
-def _named(containers: Sequence[StoredContainer], name: str) -> StoredContainer:
-    for one in containers:
-        if one.name == name or (name and one.id.startswith(name)):
-            return one
-    raise NotFound(f"no such container: {name}", remedy="`pyswarm container ls -a` lists those on this node.")
-
-
-def matches(container: StoredContainer, filters: Mapping[str, Sequence[str]]) -> bool:
-    """Return whether one value of every filter fits, and of `label` all, as in Docker.
-
-    Ids and names are looked through for a regular expression; Docker's names begin with a slash, which `^/web$` means.
-    """
-    names = all(
-        any(_is_found(text, shown) for text in filters.get(key, [""]))
-        for key, shown in (("id", container.id), ("name", container.name))
-    )
-    states = filters.get("status", [container.state])
-    images = filters.get("ancestor", [container.image])
-    is_of_them = container.image in images or without_digest(container.image) in images
-    healths = filters.get("health", [container.health or "none"])
-    labels = all(_has_label(container.labels, text) for text in filters.get("label", ()))
-    mounted = {text for mount in container.mounts for text in mount if text}
-    has_volume = "volume" not in filters or not mounted.isdisjoint(filters["volume"])
-    is_as_well = (container.health or "none") in healths
-    has_ended_so = "exited" not in filters or (
-        container.state == "exited" and str(container.exit_code) in filters["exited"]
-    )
-    return names and container.state in states and has_ended_so and is_of_them and is_as_well and labels and has_volume
-
-
-def _is_found(pattern: str, text: str) -> bool:
-    try:
-        return re.search(pattern.replace("^/", "^", 1), text) is not None
-    except re.error:
-        return pattern in text
-
-
-def _has_label(labels: Mapping[str, str], text: str) -> bool:
-    key, equals, value = text.partition("=")
-    return key in labels and (not equals or labels[key] == value)
 
 
 def status_of(container: StoredContainer, now: float) -> str:

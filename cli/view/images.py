@@ -1,15 +1,16 @@
 """`image ls` and `image inspect`."""
 
 from collections.abc import Mapping, Sequence
-from fnmatch import fnmatchcase
 from typing import Any
 
 from msgspec import Struct
 
 from pyswarm.cli.view.facts import rfc3339
 from pyswarm.cli.view.table import Row, column
+from pyswarm.proto.codec.docker.filters import Filters
+from pyswarm.proto.codec.docker.image_list import matches_reference
 from pyswarm.proto.codec.human import ago, size
-from pyswarm.proto.codec.image_reference import parse_reference
+from pyswarm.proto.codec.image_reference import parse_reference, without_digest
 from pyswarm.proto.errors import InvalidArgument, NotFound
 
 IMAGE_COLUMNS = (
@@ -48,22 +49,17 @@ def image_rows(images: Sequence[StoredImage], *, now: float, no_trunc: bool = Fa
     return list({(row["ID"], row["Repository"], row["Tag"], row["Digest"]): row for row in rows}.values())
 
 
-def keep_images(rows: Sequence[Row], name: str, filters: Mapping[str, Sequence[str]]) -> list[Row]:
-    """Return the rows of `name`, all if it is "", that match every filter."""
-    patterns = [*filters.get("reference", ()), *([name] if name else [])]
-    dangling = filters.get("dangling", ())
+def keep_images(rows: Sequence[Row], filters: Filters) -> list[Row]:
+    """Return the rows of the cluster's images that match. Each has a name, so none is dangling."""
+    if filters.flag("dangling"):
+        return []
+    patterns = filters.values("reference")
     return [
         row
         for row in rows
-        if all(_is_called(row, pattern) for pattern in patterns)
-        and (not dangling or str(row["Repository"] == _NONE).lower() in dangling)
+        if not patterns
+        or any(matches_reference(parse_reference(without_digest(row["ID"])), pattern) for pattern in patterns)
     ]
-
-
-def _is_called(row: Row, pattern: str) -> bool:
-    """Whether an image goes by REPOSITORY or REPOSITORY:TAG, with shell wildcards as in Docker."""
-    familiar = pattern.removeprefix("docker.io/").removeprefix("library/")
-    return any(fnmatchcase(name, familiar) for name in (row["Repository"], f"{row['Repository']}:{row['Tag']}"))
 
 
 def find_image(images: Sequence[StoredImage], name: str) -> StoredImage:

@@ -5,11 +5,11 @@ from datetime import UTC, datetime
 from ipaddress import IPv4Address, IPv4Network
 from typing import Any
 
-from pyswarm.cli.view.filters import Filters, labels_match
 from pyswarm.cli.view.table import Column, Row, column
 from pyswarm.cli.view.tasks import SHORT_ID, natural
 from pyswarm.proto.codec.docker.cluster.network_json import driver_of, scope_of, with_prefix
-from pyswarm.proto.codec.docker.networks import PREDEFINED
+from pyswarm.proto.codec.docker.filters import Filters
+from pyswarm.proto.codec.docker.networks import passing
 from pyswarm.proto.model.objects import Network
 
 Json = dict[str, Any]
@@ -26,26 +26,7 @@ FURTHER_COLUMNS: tuple[Column, ...] = (column("IPV4", "IPv4"), column("IPV6", "I
 
 def keep_networks(networks: Iterable[Network], filters: Filters, *, used: Collection[str]) -> list[Network]:
     """Return those that match, in the order of names. A name or id matches by any part of it, as in Docker."""
-    kept = [network for network in networks if _matches(network, filters, used)]
-    return sorted(kept, key=lambda network: natural(network.spec.name))
-
-
-def _matches(network: Network, filters: Filters, used: Collection[str]) -> bool:
-    is_predefined = network.id in PREDEFINED
-    is_dangling = not is_predefined and network.id not in used
-    own = {"driver": driver_of(network), "scope": scope_of(network), "type": "builtin" if is_predefined else "custom"}
-    return (
-        all(value in filters[key] for key, value in own.items() if key in filters)
-        and any(_has(network.id, part) for part in filters.get("id", ("",)))
-        and any(_has(network.spec.name, part) for part in filters.get("name", ("",)))
-        and all((value in ("true", "1")) is is_dangling for value in filters.get("dangling", ()))
-        and labels_match(filters.get("label", ()), network.spec.labels)
-    )
-
-
-def _has(whole: str, part: str) -> bool:
-    """Scripts ask for a whole name with `^name$`, since Docker takes a pattern."""
-    return part in f"^{whole}$"
+    return sorted(passing(networks, filters, used=used), key=lambda network: natural(network.spec.name))
 
 
 def network_row(network: Network, *, no_trunc: bool = False) -> Row:

@@ -1,11 +1,12 @@
 """`secret ls|inspect` and `config ls|inspect`."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 
 from pyswarm.cli.view.facts import Fact, render_facts, rfc3339
-from pyswarm.cli.view.filters import labels_match
 from pyswarm.cli.view.table import Row, column
 from pyswarm.cli.view.tasks import natural
+from pyswarm.proto.codec.docker.cluster.selection import is_payload_kept
+from pyswarm.proto.codec.docker.filters import Filters
 from pyswarm.proto.codec.human import ago
 from pyswarm.proto.model.objects import Config, Secret
 
@@ -38,15 +39,10 @@ def payload_row(payload: Payload, *, now: float) -> Row:
     return {**row, "Driver": ""} if isinstance(payload, Secret) else row
 
 
-def keep_payloads(payloads: Sequence[Payload], filters: Mapping[str, Sequence[str]]) -> list[Payload]:
+def keep_payloads(payloads: Sequence[Payload], filters: Filters) -> list[Payload]:
     """Return those that match every filter (the start of an id or a name, a label), in the order of names."""
-    return [
-        payload
-        for payload in sorted(payloads, key=lambda payload: natural(payload.spec.name))
-        if (not (ids := filters.get("id", ())) or any(payload.id.startswith(id) for id in ids))
-        and (not (names := filters.get("name", ())) or any(payload.spec.name.startswith(name) for name in names))
-        and labels_match(filters.get("label", ()), payload.spec.labels)
-    ]
+    kept = [payload for payload in payloads if is_payload_kept(payload, filters)]
+    return sorted(kept, key=lambda payload: natural(payload.spec.name))
 
 
 def payload_pretty(payload: Payload) -> str:

@@ -16,10 +16,12 @@ from pyswarm.engine.node import FOR_EVER_SECONDS
 from pyswarm.proto.clock import SYSTEM_CLOCK
 from pyswarm.proto.codec.docker.build import ClassicLines, short
 from pyswarm.proto.codec.docker.image_login import logins_of
-from pyswarm.proto.codec.docker.times import parse_moment
+from pyswarm.proto.codec.docker.prune import (
+    BUILD_CACHE_FILTERS,
+    build_cache_request,
+)
 from pyswarm.proto.codec.dockerfile.flags import extra_host
 from pyswarm.proto.codec.image_reference import parse_reference
-from pyswarm.proto.codec.units import parse_duration
 from pyswarm.proto.errors import InvalidArgument, NotFound, SwarmError
 from pyswarm.proto.v1 import build_pb2 as pb
 from pyswarm.proto.v1 import local_pb2, types_pb2
@@ -179,20 +181,12 @@ async def cancel(request: Request) -> Answer:
 
 @routes.on("POST", "/build/prune")
 async def prune(request: Request) -> Answer:
-    filters = request.filters("until", "unused-for", "id", "type")
-    ages = [_age(text) for key in ("until", "unused-for") for text in filters.values(key)]
-    wanted = pb.PruneBuildCacheRequest(
-        all=request.flag("all"),
-        unused_seconds=max([0.0, *ages]),
+    wanted = build_cache_request(
+        request.filters(*BUILD_CACHE_FILTERS),
+        everything=request.flag("all"),
         keep_bytes=max(0, request.whole("keep-storage") or request.whole("reserved-space") or 0),
-        ids=filters.values("id"),
-        kinds=filters.values("type"),
+        now=SYSTEM_CLOCK.now(),
     )
     removed = (await request.node.builder.PruneBuildCache(wanted, timeout=FOR_EVER_SECONDS)).records
     freed = sum(each.size_bytes for each in removed if not each.is_shared)
     return json_answer({"CachesDeleted": [each.id for each in removed] or None, "SpaceReclaimed": freed})
-
-
-def _age(text: str) -> float:
-    is_length = text[-1:] in ("h", "m", "s")
-    return parse_duration(text) if is_length else SYSTEM_CLOCK.now() - parse_moment(text, what="until")

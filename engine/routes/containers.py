@@ -21,8 +21,13 @@ from pyswarm.proto.codec.docker.container_json import inspect_json
 from pyswarm.proto.codec.docker.container_rows import Rows
 from pyswarm.proto.codec.docker.container_state import UP, Seen, joined
 from pyswarm.proto.codec.docker.filters import Filters
-from pyswarm.proto.codec.docker.image_list import no_such_image, until_of
+from pyswarm.proto.codec.docker.image_list import no_such_image
 from pyswarm.proto.codec.docker.image_progress import platform_in, platform_mismatch
+from pyswarm.proto.codec.docker.prune import (
+    COMMON_FILTERS,
+    prune_event,
+    select_containers,
+)
 from pyswarm.proto.codec.messages import to_message
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, NotFound
 from pyswarm.proto.v1 import local_pb2
@@ -160,13 +165,8 @@ async def _remove(node: Node, name: str, *, force: bool, with_volumes: bool) -> 
 
 @routes.on("POST", "/containers/prune")
 async def prune(request: Request) -> Answer:
-    node, filters = request.node, request.filters("label", "label!", "until")
-    until = until_of(filters, SYSTEM_CLOCK.now())
-    containers, images = await everything(node)
-    # A task's container that is not started yet is about to be.
-    idle = [each for each in containers if each.state == "exited" or (each.is_own and each.state == "created")]
-    old = [each for each in idle if each.container.created_at < until]
-    found = [each for each in old if filters.labels(container_list.labels_of(each, images))]
+    node, filters = request.node, request.filters(*COMMON_FILTERS)
+    found = select_containers(*await everything(node), filters, now=SYSTEM_CLOCK.now())
     written = await _written(node, found)
     deleted, reclaimed = [], 0
     for seen in found:
@@ -174,5 +174,5 @@ async def prune(request: Request) -> Answer:
             await _remove(node, seen.container.id, force=False, with_volumes=False)
             deleted.append(seen.id)
             reclaimed += written.get(seen.container.id, 0)
-    await node.runtime.TellEvent(pb.ContainerEvent(action="prune", attributes={"reclaimed": str(reclaimed)}))
+    await node.runtime.TellEvent(prune_event("container", reclaimed))
     return json_answer({"ContainersDeleted": deleted or None, "SpaceReclaimed": reclaimed})

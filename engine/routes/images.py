@@ -12,11 +12,14 @@ from pyswarm.engine.node import FOR_EVER_SECONDS, Node
 from pyswarm.engine.routes.images_found import all_images, image_named
 from pyswarm.proto.clock import SYSTEM_CLOCK
 from pyswarm.proto.codec.docker import image_list
-from pyswarm.proto.codec.docker.filters import Filters
 from pyswarm.proto.codec.docker.image_json import history_json, inspect_json, summary_json
 from pyswarm.proto.codec.docker.image_progress import reference_in
 from pyswarm.proto.codec.docker.image_removal import check_removal, removal_json
-from pyswarm.proto.codec.image_keeping import FOR_THE_CLUSTER, why_kept
+from pyswarm.proto.codec.docker.prune import (
+    IMAGE_FILTERS,
+    prune_event,
+    select_images,
+)
 from pyswarm.proto.errors import FailedPrecondition, NotFound
 from pyswarm.proto.kept_images import read_kept_images
 from pyswarm.proto.v1 import runtime_pb2 as pb
@@ -28,7 +31,7 @@ routes = Routes()
 async def listed(request: Request) -> Answer:
     filters = request.filters(*image_list.FILTERS)
     if request.text("filter") and request.version < (1, 41):
-        filters = Filters({**filters.given, "reference": (*filters.values("reference"), request.text("filter"))})
+        filters = filters.adding("reference", request.text("filter"))
     found = image_list.chosen(await all_images(request.node), filters, SYSTEM_CLOCK.now())
     is_shared = request.flag("shared-size") and request.version >= (1, 42)
     return json_answer([summary_json(image, request.version, is_shared=is_shared) for image in found])
@@ -84,13 +87,12 @@ async def _untag_all_but_one(node: Node, image: pb.Image) -> None:
 
 @routes.on("POST", "/images/prune")
 async def prune(request: Request) -> Answer:
-    node, filters = request.node, request.filters(*image_list.PRUNE_FILTERS)
+    node, filters = request.node, request.filters(*IMAGE_FILTERS)
     before = await all_images(node)
     used = {each.image_id for each in (await node.runtime.ListContainers(pb.ListContainersRequest())).containers}
     kept = read_kept_images(node.paths.kept_images_file)
-    used |= {image.id for image in before if why_kept(image.digest, image.references, kept) == FOR_THE_CLUSTER}
     told = []
-    for image in image_list.prunable(before, used, filters, SYSTEM_CLOCK.now()):
+    for image in select_images(before, filters, used_ids=used, kept=kept, now=SYSTEM_CLOCK.now()):
         with suppress(NotFound, FailedPrecondition):  # it was removed meanwhile, or has got a container
             await _untag_all_but_one(node, image)
             removed = await node.runtime.RemoveImage(
@@ -99,7 +101,5 @@ async def prune(request: Request) -> Answer:
             told += removal_json(image, removed)
     deleted = {each["Deleted"] for each in told if "Deleted" in each}
     reclaimed = image_list.freed_bytes(before, deleted)
-    await node.runtime.TellEvent(
-        pb.ContainerEvent(kind="image", action="prune", attributes={"reclaimed": str(reclaimed)})
-    )
+    await node.runtime.TellEvent(prune_event("image", reclaimed))
     return json_answer({"ImagesDeleted": told or None, "SpaceReclaimed": reclaimed})

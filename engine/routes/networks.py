@@ -8,12 +8,17 @@ from pyswarm.engine.http.request import Request
 from pyswarm.engine.http.router import Routes
 from pyswarm.engine.lookup import find_container, is_own
 from pyswarm.engine.routes.network_keepers import ask_managers, find_network, of_cluster, of_node
+from pyswarm.proto.clock import SYSTEM_CLOCK
 from pyswarm.proto.codec.docker import networks as shown
 from pyswarm.proto.codec.docker.container_body.endpoints import endpoint_of
 from pyswarm.proto.codec.docker.container_state import name_of
 from pyswarm.proto.codec.docker.network_requests import new_network
+from pyswarm.proto.codec.docker.prune import (
+    COMMON_FILTERS,
+    prune_event,
+    select_networks,
+)
 from pyswarm.proto.codec.docker.shown_ids import shown_id
-from pyswarm.proto.codec.docker.times import parse_moment
 from pyswarm.proto.codec.messages import to_message
 from pyswarm.proto.codec.own_ids import is_own_id
 from pyswarm.proto.errors import AlreadyExists, FailedPrecondition, NotFound
@@ -119,23 +124,19 @@ async def disconnect(request: Request) -> Answer:
 
 @routes.on("POST", "/networks/prune")
 async def prune(request: Request) -> Answer:
-    node, filters, names = request.node, request.filters(*shown.PRUNE_FILTERS), []
-    before = min((parse_moment(text, what="until") for text in filters.values("until")), default=float("inf"))
+    node, filters, names = request.node, request.filters(*COMMON_FILTERS), []
 
     def unused(networks: list[Network], used: set[str]) -> list[Network]:
-        matching = (n for n in networks if n.created_at < before and filters.labels(n.spec.labels))
-        return [n for n in matching if n.id not in used and n.spec.name not in shown.PREDEFINED]
+        return select_networks(networks, filters, used_ids=used, now=SYSTEM_CLOCK.now())
 
     for network in unused(*await of_node(node)):
         with suppress(NotFound, FailedPrecondition):  # somebody has removed it, or begun to use it, since
             await node.local_networks.RemoveLocalNetwork(pb.RemoveNetworkRequest(id=network.id))
             names.append(network.spec.name)
     if (record := node.record()) is not None and record.is_manager:
-        ids = [each.id for each in unused(*await of_cluster(node)) if not each.spec.config_only]
+        ids = [each.id for each in unused(*await of_cluster(node))]
         names += (await ask_managers(node, "PruneNetworks", pb.PruneNetworksRequest(ids=ids))).names if ids else ()
-    await node.runtime.TellEvent(
-        runtime_pb2.ContainerEvent(kind="network", action="prune", attributes={"reclaimed": "0"})
-    )
+    await node.runtime.TellEvent(prune_event("network", 0))
     return json_answer({"NetworksDeleted": names or None})
 
 

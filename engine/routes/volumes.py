@@ -7,8 +7,14 @@ from pyswarm.engine.http.answers import Answer, empty, json_answer
 from pyswarm.engine.http.request import Request
 from pyswarm.engine.http.router import Routes
 from pyswarm.engine.node import FOR_EVER_SECONDS, Node
+from pyswarm.proto.clock import SYSTEM_CLOCK
+from pyswarm.proto.codec.docker.prune import (
+    VOLUME_FILTERS,
+    prune_event,
+    select_volumes,
+)
 from pyswarm.proto.codec.docker.shown_ids import shown_id
-from pyswarm.proto.codec.docker.volume_json import FILTERS, chosen, prunable, volume_json
+from pyswarm.proto.codec.docker.volume_json import FILTERS, chosen, volume_json
 from pyswarm.proto.codec.volume_options import LOCAL
 from pyswarm.proto.errors import AlreadyExists, FailedPrecondition, InvalidArgument, NotFound
 from pyswarm.proto.kept_volumes import read_kept_volumes
@@ -79,22 +85,22 @@ async def remove(request: Request) -> Answer:
 @routes.on("POST", "/volumes/prune")
 async def prune(request: Request) -> Answer:
     node = request.node
-    filters = request.filters("label", "label!", *(["all"] if request.version >= (1, 42) else []))
-    # No container has the volume of a service that waits, or is scaled to nothing.
-    with_data = read_kept_volumes(node.paths.kept_volumes_file)
-    found = [each for each in prunable(await _volumes(node), filters, request.version) if each.name not in with_data]
+    if request.version >= (1, 42):
+        filters = request.filters(*VOLUME_FILTERS)
+    else:
+        filters = request.filters("label", "label!").adding("all", "true")
+    service_data = read_kept_volumes(node.paths.kept_volumes_file)
+    found = select_volumes(await _volumes(node), filters, service_data=service_data, now=SYSTEM_CLOCK.now()).removed
     usage = (
         await node.runtime.GetDiskUsage(pb.GetDiskUsageRequest(), timeout=FOR_EVER_SECONDS) if found else pb.DiskUsage()
     )
     deleted = []
-    for volume in found:
+    for name in found:
         with suppress(NotFound, FailedPrecondition):  # it was removed meanwhile, or has got a container
-            await node.runtime.RemoveVolume(pb.RemoveVolumeRequest(name=volume.name), timeout=FOR_EVER_SECONDS)
-            deleted.append(volume.name)
+            await node.runtime.RemoveVolume(pb.RemoveVolumeRequest(name=name), timeout=FOR_EVER_SECONDS)
+            deleted.append(name)
     reclaimed = sum(usage.volumes.get(name, 0) for name in deleted)
-    await node.runtime.TellEvent(
-        pb.ContainerEvent(kind="volume", action="prune", attributes={"reclaimed": str(reclaimed)})
-    )
+    await node.runtime.TellEvent(prune_event("volume", reclaimed))
     return json_answer({"VolumesDeleted": deleted, "SpaceReclaimed": reclaimed})
 
 

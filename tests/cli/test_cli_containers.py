@@ -11,9 +11,10 @@ from lib.builders import a_node, a_service
 from lib.fake_control import serving
 from lib.patience import PATIENCE_SECONDS
 
-from pyswarm.cli.commands.containers.container_events import is_wanted
 from pyswarm.proto.clock import SystemClock
 from pyswarm.proto.codec.detach_keys import DetachKeys, parse_keys
+from pyswarm.proto.codec.docker.events import event_json, passes
+from pyswarm.proto.codec.docker.filters import Filters
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, NotFound
 from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.proto.v1 import runtime_pb2_grpc, types_pb2
@@ -83,6 +84,12 @@ class FakeRuntime(runtime_pb2_grpc.RuntimeServicer):
             block_written_bytes=8_400_000, cpu_pressure=pb.Pressure(some_avg10=12.5, full_avg10=1.25),
         )  # fmt: skip
         return pb.GetStatsResponse(stats=[stats] if not request.ids or stats.id in request.ids else [])
+
+    async def TellEvent(self, request: pb.ContainerEvent, context: Any) -> pb.TellEventResponse:
+        return pb.TellEventResponse()
+
+    async def ListImages(self, request: Any, context: Any) -> pb.ListImagesResponse:
+        return pb.ListImagesResponse()
 
     async def ListVolumes(self, request: Any, context: Any) -> pb.ListVolumesResponse:
         return pb.ListVolumesResponse(volumes=[pb.Volume(name="data", directory="/volumes/data/_data")])
@@ -185,7 +192,7 @@ def test_the_newest_are_listed_whether_or_not_they_run(pyswarm: Any, runtime: Fa
 
 def test_a_filter_for_what_cannot_be_is_refused(pyswarm: Any, runtime: FakeRuntime) -> None:
     assert pyswarm.ok("container", "ls", "-aq", "-f", "exited=3") == "abcold\n"
-    assert 'invalid filter "status=runing"' in pyswarm.fails("container", "ls", "-f", "status=runing")
+    assert "Invalid filter 'status=runing'" in pyswarm.fails("container", "ls", "-f", "status=runing")
 
 
 def test_a_template_may_ask_for_one_label(pyswarm: Any, runtime: FakeRuntime) -> None:
@@ -350,9 +357,20 @@ def test_detach_keys_that_are_none_are_refused(text: str) -> None:
 
 def test_events_of_health_are_had_by_their_common_name_or_their_own() -> None:
     event = pb.ContainerEvent(action="health_status: healthy", id="a", attributes={"name": "a", "image": "i"})
-    assert is_wanted(event, {"event": ["health_status"]})
-    assert is_wanted(event, {"event": ["health_status: healthy"]})
-    assert not is_wanted(event, {"event": ["health_status: unhealthy", "health", "healthy"]})
+    assert passes(event_json(event), Filters({"event": ("health_status",)}))
+    assert passes(event_json(event), Filters({"event": ("health_status: healthy",)}))
+    assert not passes(
+        event_json(event),
+        Filters(
+            {
+                "event": (
+                    "health_status: unhealthy",
+                    "health",
+                    "healthy",
+                )
+            }
+        ),
+    )
 
 
 def test_events_are_told_as_docker_does_and_filtered(pyswarm: Any, runtime: FakeRuntime) -> None:
@@ -390,7 +408,7 @@ def test_ls_shows_what_containers_take_up_and_finds_those_of_a_volume(pyswarm: A
     for volume in ("data", "/data"):
         assert pyswarm.ok(*shown, "--filter", f"volume={volume}") == "db 0B data\n"
     assert "SIZE" in pyswarm.ok("ps", "-s").splitlines()[0]
-    assert "no such container: nope" in pyswarm.fails("ps", "--filter", "since=nope")
+    assert "No such container: nope" in pyswarm.fails("ps", "--filter", "since=nope")
 
 
 def test_inspect_tells_what_a_container_has_from_its_image(pyswarm: Any, runtime: FakeRuntime) -> None:

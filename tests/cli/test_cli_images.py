@@ -40,6 +40,9 @@ class FakeRuntime(runtime_pb2_grpc.RuntimeServicer):
         self.tagged: list[tuple[str, str]] = []
         self.removed: list[tuple[str, bool]] = []
 
+    async def TellEvent(self, request: pb.ContainerEvent, context: Any) -> pb.TellEventResponse:
+        return pb.TellEventResponse()
+
     async def ListImages(self, request: Any, context: Any) -> pb.ListImagesResponse:
         return pb.ListImagesResponse(images=self.images)
 

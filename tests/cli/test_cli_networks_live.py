@@ -17,7 +17,7 @@ from pyswarm.proto.model.states import Role
 from pyswarm.proto.node_record import ManagerAddress, NodeRecord, to_json
 from pyswarm.proto.rpc import access, server
 from pyswarm.proto.rpc.tls import server_credentials
-from pyswarm.proto.v1 import networks_pb2_grpc, runtime_pb2_grpc
+from pyswarm.proto.v1 import build_pb2, build_pb2_grpc, networks_pb2_grpc, runtime_pb2_grpc
 from pyswarm.proto.v1 import runtime_pb2 as pb
 
 
@@ -77,9 +77,22 @@ def test_rm_goes_on_after_what_it_cannot_remove(pyswarm: Any, manager: LiveManag
     assert pyswarm.ok("network", "rm", "-f", "gone") == ""
 
 
-class NoContainers(runtime_pb2_grpc.RuntimeServicer):
+class NoContainers(runtime_pb2_grpc.RuntimeServicer, build_pb2_grpc.BuilderServicer):
+    def add_to(self, server: Any) -> None:
+        runtime_pb2_grpc.add_RuntimeServicer_to_server(self, server)
+        build_pb2_grpc.add_BuilderServicer_to_server(self, server)
+
+    async def PruneBuildCache(self, request: Any, context: Any) -> build_pb2.BuildCache:
+        return build_pb2.BuildCache()
+
     async def ListContainers(self, request: Any, context: Any) -> pb.ListContainersResponse:
         return pb.ListContainersResponse()
+
+    async def ListImages(self, request: Any, context: Any) -> pb.ListImagesResponse:
+        return pb.ListImagesResponse()
+
+    async def TellEvent(self, request: Any, context: Any) -> pb.TellEventResponse:
+        return pb.TellEventResponse()
 
 
 def test_prune_asks_and_removes_what_matches_and_is_unused(pyswarm: Any, manager: LiveManager) -> None:
@@ -89,9 +102,7 @@ def test_prune_asks_and_removes_what_matches_and_is_unused(pyswarm: Any, manager
     assert pyswarm.run("network", "prune", input="n\n").status != 0
     assert pyswarm.ok("network", "prune", "-f", "--filter", "until=1h") == ""
     assert pyswarm.ok("network", "prune", "-f", "--filter", "label!=keep") == "Deleted Networks:\nfree\n\n"
-    with serving(
-        pyswarm.paths.runtime_socket, lambda s: runtime_pb2_grpc.add_RuntimeServicer_to_server(NoContainers(), s)
-    ):
+    with serving(pyswarm.paths.runtime_socket, NoContainers().add_to):
         assert "Deleted Networks:\nkept\n" in pyswarm.ok("system", "prune", "-f", "--filter", "label=keep")
     assert stored(pyswarm) == ["settings", "used"]
 

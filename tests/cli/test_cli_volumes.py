@@ -23,6 +23,12 @@ class FakeRuntime(runtime_pb2_grpc.RuntimeServicer):
             "left": pb.Volume(name="left", created_at=900.0, directory="/v/left/_data", labels={"of": "db"}),
         }
 
+    async def TellEvent(self, request: pb.ContainerEvent, context: Any) -> pb.TellEventResponse:
+        return pb.TellEventResponse()
+
+    async def GetDiskUsage(self, request: Any, context: Any) -> pb.DiskUsage:
+        return pb.DiskUsage()
+
     async def ListVolumes(self, request: Any, context: Any) -> pb.ListVolumesResponse:
         return pb.ListVolumesResponse(volumes=self.kept.values())
 

@@ -58,7 +58,7 @@ from pyswarm.proto.codec.docker.container_body.create import read_creation
 from pyswarm.proto.codec.docker.image_login import login_of
 from pyswarm.proto.codec.docker.image_progress import platform_in
 from pyswarm.proto.codec.docker.members import Members, parse_json
-from pyswarm.proto.codec.docker.times import parse_moment
+from pyswarm.proto.codec.docker.times import parse_moment, parse_time_or_age
 from pyswarm.proto.codec.docker.top import top_json
 from pyswarm.proto.codec.node_settings import read as node_settings
 from pyswarm.proto.codec.stack_file import comments, document
@@ -161,6 +161,7 @@ PARSERS: Final[Mapping[str, Parser]] = {
     ).labels({}),
     "proto/codec/docker/members.py:parse_json": parse_json,
     "proto/codec/docker/times.py:parse_moment": partial(parse_moment, what="since"),
+    "proto/codec/docker/times.py:parse_time_or_age": partial(parse_time_or_age, now=0.0),
     "proto/codec/docker/top.py:top_json": lambda text: top_json(TopContainerResponse(), text, 0),
     "engine/http/target.py:read_target": lambda text: read_target(f"/{text}?{text}", (1, 44)),
     "cli/commands/shared.py:parse_filters": lambda text: parse_filters(text.split("\n"), ("name",)),
@@ -170,7 +171,6 @@ PARSERS: Final[Mapping[str, Parser]] = {
         ["10.0.0.0/8"], ranges=(), gateways=[text], auxiliary={}
     ),
     "cli/flags/since.py:parse_since": lambda text: since.parse_since(text, now=0.0),
-    "cli/flags/since.py:earliest": lambda text: since.earliest([text], now=0.0),
     "cli/flags/values.py:parse_labels": lambda text: values.parse_labels(text.split("\n")),
     "cli/flags/values.py:parse_env": lambda text: values.parse_env(text.split("\n"), {}),
     "cli/flags/values.py:parse_publish": values.parse_publish,

@@ -40,20 +40,12 @@ from pyswarm.cli.view.containers import (
     SIZE_COLUMNS,
     StoredContainer,
     container_rows,
-    made_between,
-    matches,
 )
 from pyswarm.cli.view.logs import LogStyle, log_lines, write_pieces
 from pyswarm.proto.clock import SYSTEM_CLOCK
-from pyswarm.proto.codec.docker.container_state import UP
+from pyswarm.proto.codec.docker import container_list
 from pyswarm.proto.errors import InvalidArgument, SwarmError
 from pyswarm.proto.v1.types_pb2 import LogPiece
-
-_FILTERS = ("id", "name", "label", "status", "exited", "ancestor", "health", "volume", "before", "since")
-_CHOICES = {
-    "status": ("created", "running", "paused", "exited", "restarting", "removing", "dead"),
-    "health": ("none", "starting", "healthy", "unhealthy"),
-}
 
 
 @click.group(cls=Noun, help="Manage the containers on this node.")
@@ -94,18 +86,14 @@ def list_containers(
     no_trunc: bool,
 ) -> None:
     count = 1 if latest else last
-    wanted = parse_filters(filters, _FILTERS, choices=_CHOICES)
+    wanted = parse_filters(filters, container_list.FILTERS)
 
     async def find() -> tuple[list[StoredContainer], Mapping[str, int]]:
         async with connect_containers(settings) as client:
-            return await client.listed(), await client.written_bytes() if with_size else {}
+            listed = await client.listed(wanted, with_stopped=show_all or count > 0)
+            return listed, await client.written_bytes() if with_size else {}
 
-    there, sizes = run(find())
-    found = [
-        one
-        for one in made_between(there, wanted)
-        if (show_all or count > 0 or "status" in wanted or one.state in UP) and matches(one, wanted)
-    ]
+    found, sizes = run(find())
     rows = container_rows(found, now=SYSTEM_CLOCK.now(), no_trunc=no_trunc, sizes=sizes)
     columns = SIZE_COLUMNS if with_size else CONTAINER_COLUMNS
     echo_list(rows[:count] if count > 0 else rows, columns, format_=format_, quiet=quiet)

@@ -1,6 +1,6 @@
 """`pyswarm container events`: what happens to the containers of this node."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from functools import partial
 from typing import Any
 
@@ -14,6 +14,7 @@ from pyswarm.cli.flags.since import parse_since
 from pyswarm.cli.noun import Command
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.proto.clock import SYSTEM_CLOCK
+from pyswarm.proto.codec.docker.events import event_json, passes
 from pyswarm.proto.v1 import runtime_pb2 as pb
 
 _FILTERS = ("event", "container", "image", "label")
@@ -38,27 +39,10 @@ def events(settings: Settings, since: str, until: str, filters: Sequence[str], f
         async with connect_containers(settings) as client:
             ask = partial(client.events, until=ends)
             async for event in follow_events(lambda since: ask(since=since), since=begins, now=now):
-                if is_wanted(event, wanted):
+                if passes(event_json(event), wanted):
                     echo_event(_event_row(event), event.at, format_)
 
     run(tell())
-
-
-def is_wanted(event: pb.ContainerEvent, wanted: Mapping[str, Sequence[str]]) -> bool:
-    """Filters of one key are alternatives, those of different keys must all hold."""
-    return all(any(_matches(event, key, value) for value in values) for key, values in wanted.items())
-
-
-def _matches(event: pb.ContainerEvent, key: str, value: str) -> bool:
-    if key == "event":
-        # `health_status: healthy` is had by `health_status`, too, as in Docker.
-        return value in (event.action, event.action.partition(":")[0])
-    if key == "container":
-        return event.id.startswith(value) or event.attributes["name"] == value
-    if key == "image":
-        return event.attributes["image"] == value
-    name, equals, content = value.partition("=")
-    return name in event.attributes and (not equals or event.attributes[name] == content)
 
 
 def _event_row(event: pb.ContainerEvent) -> dict[str, Any]:

@@ -9,11 +9,14 @@ from pyswarm.cli.client.run import run
 from pyswarm.cli.client.runtime import OlderRuntime, runtime_channel
 from pyswarm.cli.commands.images.build import build
 from pyswarm.cli.commands.shared import echo_list, format_option, no_trunc_option, parse_filters
-from pyswarm.cli.flags.since import earliest
 from pyswarm.cli.noun import Noun
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.cli.view.build_cache import CACHE_COLUMNS, cache_rows, own_bytes
 from pyswarm.proto.clock import SYSTEM_CLOCK
+from pyswarm.proto.codec.docker.prune import (
+    BUILD_CACHE_FILTERS,
+    build_cache_request,
+)
 from pyswarm.proto.codec.human import size
 from pyswarm.proto.codec.units import parse_bytes
 from pyswarm.proto.v1 import build_pb2 as pb
@@ -50,14 +53,8 @@ def disk_usage(settings: Settings, format_: str, no_trunc: bool) -> None:
 @click.option("--keep-storage", "--reserved-space", "keep", default="0", metavar="SIZE", help="Leave so much")
 @pass_settings
 def prune(settings: Settings, everything: bool, filters: Sequence[str], force: bool, keep: str) -> None:
-    wanted, now = parse_filters(filters, ("until", "type", "id"), choices={"type": _KINDS}), SYSTEM_CLOCK.now()
-    request = pb.PruneBuildCacheRequest(
-        all=everything,
-        unused_seconds=max(0.0, now - earliest(wanted.get("until", ()), now=now)),
-        keep_bytes=parse_bytes(keep),
-        ids=wanted.get("id", ()),
-        kinds=wanted.get("type", ()),
-    )
+    wanted = parse_filters(filters, BUILD_CACHE_FILTERS, choices={"type": _KINDS})
+    request = build_cache_request(wanted, everything=everything, keep_bytes=parse_bytes(keep), now=SYSTEM_CLOCK.now())
     if not force:
         which = "all build cache" if everything else "the build cache that no image has"
         click.confirm(f"This removes {which}. Go on?", abort=True, err=True)

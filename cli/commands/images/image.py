@@ -40,6 +40,7 @@ from pyswarm.cli.view.images import (
     keep_images,
 )
 from pyswarm.proto.clock import SYSTEM_CLOCK
+from pyswarm.proto.codec.docker import image_list
 from pyswarm.proto.codec.image_reference import parse_reference
 from pyswarm.proto.errors import InvalidArgument, SwarmError, Unavailable
 
@@ -73,22 +74,23 @@ def list_images(
     no_trunc: bool,
     name: str,
 ) -> None:
-    wanted = parse_filters(filters, ("reference", "dangling"), choices={"dangling": ("true", "false")})
+    wanted = parse_filters(filters, ("reference", "dangling") if cluster else image_list.FILTERS)
+    wanted = wanted.adding("reference", name) if name else wanted
     if cluster:
         from pyswarm.cli.commands.images.image_cluster import cluster_images
         from pyswarm.cli.view.cluster_images import COLUMNS, cluster_image_rows
 
         kept = cluster_image_rows(run(cluster_images(settings)), now=SYSTEM_CLOCK.now(), whole=no_trunc or digests)
-        echo_list(keep_images(kept, name, wanted), COLUMNS, format_=format_, quiet=quiet)
+        echo_list(keep_images(kept, wanted), COLUMNS, format_=format_, quiet=quiet)
         return
 
     async def find() -> list[StoredImage]:
         async with connect_runtime(settings) as runtime:
-            return await runtime.images()
+            return await runtime.matching_images(wanted, now=SYSTEM_CLOCK.now())
 
     rows = image_rows(run(find()), now=SYSTEM_CLOCK.now(), no_trunc=no_trunc)
     columns = DIGEST_COLUMNS if digests else IMAGE_COLUMNS
-    echo_list(keep_images(rows, name, wanted), columns, format_=format_, quiet=quiet)
+    echo_list(rows, columns, format_=format_, quiet=quiet)
 
 
 @image.command(help="Print what is known of images, as JSON.")

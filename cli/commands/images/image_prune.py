@@ -6,14 +6,18 @@ import click
 
 from pyswarm.cli.client.containers import connect_containers
 from pyswarm.cli.client.run import run
-from pyswarm.cli.client.runtime import connect_runtime
+from pyswarm.cli.client.runtime import connect_runtime, report_event
 from pyswarm.cli.commands.shared import echo_each_failure, parse_filters
-from pyswarm.cli.flags.since import earliest
 from pyswarm.cli.noun import Command
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.proto.clock import SYSTEM_CLOCK
+from pyswarm.proto.codec.docker.filters import Filters
+from pyswarm.proto.codec.docker.prune import (
+    IMAGE_FILTERS,
+    prune_event,
+    select_images,
+)
 from pyswarm.proto.codec.human import size
-from pyswarm.proto.codec.image_keeping import FOR_THE_CLUSTER, why_kept
 from pyswarm.proto.errors import SwarmError
 from pyswarm.proto.kept_images import read_kept_images
 
@@ -21,41 +25,38 @@ from pyswarm.proto.kept_images import read_kept_images
 @click.command(cls=Command, help="Remove images that have no name any more, or all that no container uses.")
 @click.option("-a", "--all", "everything", is_flag=True, help="Remove every image that no container uses")
 @click.option("-f", "--force", is_flag=True, help="Do not ask")
-@click.option("--filter", "filters", multiple=True, metavar="until=TIME", help="Only those made before a moment")
+@click.option(
+    "--filter", "filters", multiple=True, metavar="KEY=VALUE", help="Only what matches: until=TIME, label=NAME[=VALUE]"
+)
 @pass_settings
 def prune(settings: Settings, everything: bool, force: bool, filters: Sequence[str]) -> None:
-    before = earliest(parse_filters(filters, ("until",)).get("until", ()), now=SYSTEM_CLOCK.now())
+    wanted = parse_filters(filters, IMAGE_FILTERS)
     if not force:
         which = "every image that no container uses" if everything else "every image without a name"
         click.confirm(f"This removes {which}. Go on?", abort=True, err=True)
-    freed, failures = run(remove_images(settings, everything=everything, before=before))
+    freed, failures = run(remove_images(settings, wanted, everything=everything))
     click.echo(f"Total reclaimed space: {size(freed)}")
     echo_each_failure(failures)
 
 
-async def remove_images(settings: Settings, *, everything: bool, before: float) -> tuple[int, list[SwarmError]]:
-    """Remove the images that were made before a moment; return how large those are that are gone, and what failed."""
+async def remove_images(settings: Settings, filters: Filters, *, everything: bool) -> tuple[int, list[SwarmError]]:
+    """Remove the images that match; return how large those are that are gone, and what failed."""
     freed, lines = 0, ["Deleted Images:"]
     failures: list[SwarmError] = []
     async with connect_containers(settings) as containers, connect_runtime(settings) as runtime:
-        used, images = await containers.used_images(), await runtime.images()
+        used, images = await containers.used_images(), await runtime.image_details()
         kept = read_kept_images(settings.paths.kept_images_file)
-        used = {*used, *(i.id for i in images if why_kept(i.digest, i.references, kept) == FOR_THE_CLUSTER)}
-        # The same image may have come in two wrappings, which go together.
-        names = {
-            image.id: [name for one in images if one.id == image.id for name in one.references] for image in images
-        }
-        for image in {image.id: image for image in images}.values():
-            if image.id in used or image.created_at >= before or (names[image.id] and not everything):
-                continue
+        filters = filters.adding("dangling", "false" if everything else "true")
+        for image in select_images(images, filters, used_ids=used, kept=kept, now=SYSTEM_CLOCK.now()):
             try:
                 # An id with several names is removed by force only. With one, a container made meanwhile keeps it.
-                untagged, deleted = await runtime.remove(image.id, force=len(names[image.id]) > 1)
+                untagged, deleted = await runtime.remove(image.id, force=len(image.references) > 1)
             except SwarmError as error:
                 failures.append(error)
                 continue
             lines += [*(f"untagged: {name}" for name in untagged), *(f"deleted: {id}" for id in deleted)]
             freed += image.size_bytes if deleted else 0
+    await report_event(settings, prune_event("image", freed))
     if lines[1:]:
         click.echo("\n".join([*lines, ""]))
     return freed, failures

@@ -1,6 +1,6 @@
 """`pyswarm network …`: making, listing and removing. Looking into one, and connecting, are in files of their own."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from contextlib import suppress
 from typing import Any
 
@@ -10,6 +10,7 @@ from pyswarm.cli.client.local_networks import but_built_in, connect_local_networ
 from pyswarm.cli.client.local_socket import is_served
 from pyswarm.cli.client.networks import connect_networks, is_in_a_cluster, no_such_network
 from pyswarm.cli.client.run import run
+from pyswarm.cli.client.runtime import report_event
 from pyswarm.cli.commands.networks.network_connect import connect, disconnect
 from pyswarm.cli.commands.networks.network_inspect import inspect
 from pyswarm.cli.commands.shared import (
@@ -24,15 +25,15 @@ from pyswarm.cli.commands.shared import (
     warn_of,
 )
 from pyswarm.cli.flags.networks import new_network
-from pyswarm.cli.flags.since import earliest
 from pyswarm.cli.flags.unsupported import refused_option
 from pyswarm.cli.noun import Noun
 from pyswarm.cli.records import NetworkList
 from pyswarm.cli.settings import Settings, pass_settings
-from pyswarm.cli.view.filters import labels_match
 from pyswarm.cli.view.networks import FURTHER_COLUMNS, NETWORK_COLUMNS, keep_networks, network_row
 from pyswarm.proto.clock import SYSTEM_CLOCK
-from pyswarm.proto.codec.docker.networks import LIST_FILTERS, PREDEFINED, PRUNE_FILTERS
+from pyswarm.proto.codec.docker.filters import Filters
+from pyswarm.proto.codec.docker.networks import LIST_FILTERS, PREDEFINED
+from pyswarm.proto.codec.docker.prune import COMMON_FILTERS, prune_event, select_networks
 from pyswarm.proto.codec.validate_network import validate_network
 from pyswarm.proto.errors import AlreadyExists, FailedPrecondition, NotAManager, NotFound
 from pyswarm.proto.model.networks import BRIDGE, BUILT_IN, INGRESS, NetworkSpec
@@ -182,7 +183,7 @@ def _check_removable(name: str) -> None:
 )
 @pass_settings
 def prune(settings: Settings, force: bool, filters: Sequence[str]) -> None:
-    wanted = parse_filters(filters, PRUNE_FILTERS)
+    wanted = parse_filters(filters, COMMON_FILTERS)
     if not force:
         click.confirm(
             "This removes all networks that nothing uses, on a manager also the cluster's. Go on?", abort=True, err=True
@@ -190,21 +191,12 @@ def prune(settings: Settings, force: bool, filters: Sequence[str]) -> None:
     run(remove_unused_networks(settings, wanted))
 
 
-async def remove_unused_networks(settings: Settings, wanted: Mapping[str, Sequence[str]]) -> None:
+async def remove_unused_networks(settings: Settings, wanted: Filters) -> None:
     """Remove this node's networks that match and that nothing uses, on a manager also the cluster's; tell which."""
-    before, removed = earliest(wanted.get("until", ()), now=SYSTEM_CLOCK.now()), []
+    removed: list[str] = []
 
     def unused(found: NetworkList) -> list[Network]:
-        # Those that only hold settings are used by nothing until somebody names them: Docker keeps them, too.
-        return [
-            each
-            for each in but_built_in(found)
-            if each.id not in found.used_ids
-            and not each.spec.config_only
-            and each.created_at < before
-            and labels_match(wanted.get("label", ()), each.spec.labels)
-            and not any(labels_match([text], each.spec.labels) for text in wanted.get("label!", ()))
-        ]
+        return select_networks(found.networks, wanted, used_ids=found.used_ids, now=SYSTEM_CLOCK.now())
 
     try:
         for each in unused(await made_here(settings)):
@@ -218,3 +210,4 @@ async def remove_unused_networks(settings: Settings, wanted: Mapping[str, Sequen
     finally:
         if removed:
             click.echo("\n".join(["Deleted Networks:", *removed, ""]))
+    await report_event(settings, prune_event("network", 0))

@@ -1,19 +1,18 @@
 """Printing tasks, which nodes, services and stacks all can."""
 
-from collections.abc import Mapping, Sequence
-
 from pyswarm.cli.commands.shared import echo_list
 from pyswarm.cli.records import TaskList
 from pyswarm.cli.view.filters import keep_tasks
 from pyswarm.cli.view.tasks import TASK_COLUMNS, task_rows
 from pyswarm.proto.clock import SYSTEM_CLOCK
+from pyswarm.proto.codec.docker.filters import Filters
 
-TASK_FILTERS = ("id", "name", "node", "desired-state")
+TASK_FILTERS = ("id", "name", "label", "node", "desired-state")
 
 
 def echo_tasks(
     listed: TaskList,
-    filters: Mapping[str, Sequence[str]],
+    filters: Filters,
     *,
     format_: str,
     quiet: bool,

@@ -7,6 +7,13 @@ from pyswarm.proto.codec.docker.container_places import exposed, mounts_json, ne
 from pyswarm.proto.codec.docker.container_state import STATES, TASK_LABEL, UP, Seen, status_words
 from pyswarm.proto.codec.docker.filters import Filters
 from pyswarm.proto.codec.docker.image_list import image_meant_by
+from pyswarm.proto.codec.image_reference import without_digest
+from pyswarm.proto.codec.name_resolution import (
+    any_refers_to,
+    container_candidate,
+    resolve,
+    service_in,
+)
 from pyswarm.proto.codec.units import whole_number
 from pyswarm.proto.errors import InvalidArgument, NotFound
 from pyswarm.proto.v1 import runtime_pb2 as pb
@@ -20,6 +27,9 @@ FILTERS: Final = (
     "ancestor", "before", "exited", "expose", "health", "id", "isolation", "is-task", "label", "name", "network",
     "publish", "since", "status", "volume",
 )  # fmt: skip
+NEED_IMAGES: Final = ("ancestor", "expose", "label", "label!")
+NEED_WORKER: Final = ("expose", "network", "publish")
+"""The filters that read the images' details, and those that read the worker's records."""
 _HEALTHS: Final = ("starting", "healthy", "unhealthy", "none")
 _NO_IMAGE: Final = pb.Image()
 
@@ -131,7 +141,9 @@ def _ancestor(filters: Filters, _: Sequence[Seen], images: Images) -> _Test:
     named = [image_meant_by(value, images.values()) for value in filters.values("ancestor")]
     tops = {chain for image in named for chain in image.details.chains[-1:]}
     ids = {image.id for image in named} | {id for id, each in images.items() if tops & {*each.details.chains[:-1]}}
-    return lambda each: each.container.image_id in ids
+    # An image that a task pulled as TAG@DIGEST is not stored under the tag.
+    unknown = {value for value, image in zip(filters.values("ancestor"), named, strict=True) if not image.id}
+    return lambda each: each.container.image_id in ids or without_digest(each.container.config.image) in unknown
 
 
 def _made(key: str, sign: int) -> Callable[[Filters, Sequence[Seen], Images], _Test]:
@@ -143,16 +155,30 @@ def _made(key: str, sign: int) -> Callable[[Filters, Sequence[Seen], Images], _T
 
 
 def _named(containers: Sequence[Seen], name: str) -> Seen:
-    found = [each for each in containers if each.name == name.removeprefix("/")]
-    found = found or [each for each in containers if name and each.id.startswith(name)]
-    if len(found) != 1:
+    match = resolve(name, [container_candidate(each.container)._replace(name=each.name) for each in containers])
+    if match is None:
         raise NotFound(f"No such container: {name}", remedy="Give its name, or enough of its id.")
-    return found[0]
+    return next(each for each in containers if each.container.id == match.id)
+
+
+def _id(filters: Filters, *_: object) -> _Test:
+    prefixes = tuple(value.removeprefix("^") for value in filters.values("id"))
+    return lambda each: each.container.id.startswith(prefixes) or each.id.startswith(prefixes)
+
+
+def _name(filters: Filters, *_: object) -> _Test:
+    references = [value for value in filters.values("name") if service_in(value)]
+    return lambda each: (
+        filters.pattern("name", each.name, f"/{each.name}")
+        or any_refers_to(references, container_candidate(each.container))
+    )
 
 
 def _volume(filters: Filters, *_: object) -> _Test:
     def test(seen: Seen) -> bool:
-        mounts = (each.mount for each in seen.container.mounts if each.mount.type != types_pb2.TMPFS)
+        # A runtime of the first release reports only the configured mounts.
+        in_force = [each.mount for each in seen.container.mounts] or seen.container.config.mounts
+        mounts = (mount for mount in in_force if mount.type != types_pb2.TMPFS)
         return filters.exact("volume", *(text for mount in mounts for text in (mount.source, mount.target)))
 
     return test
@@ -205,8 +231,8 @@ _TESTS: Final[Mapping[str, Callable[[Filters, Sequence[Seen], Images], _Test]]] 
     "network": _network,
     "status": _status,
     "volume": _volume,
-    "id": lambda filters, *_: lambda each: filters.begins("id", each.id, each.container.id),
-    "name": lambda filters, *_: lambda each: filters.pattern("name", each.name, f"/{each.name}"),
+    "id": _id,
+    "name": _name,
     "label": lambda filters, _, images: lambda each: filters.labels(labels_of(each, images)),
 }
 """What makes the test for each filter. `isolation` has one value on Linux, and lets all pass."""

@@ -6,6 +6,10 @@ from typing import TYPE_CHECKING, Any, Final
 from pyswarm.proto.codec.docker.filters import Filters
 from pyswarm.proto.codec.docker.shown_ids import shown_id
 from pyswarm.proto.codec.docker.times import nanoseconds
+from pyswarm.proto.codec.name_resolution import (
+    any_refers_to,
+    named_candidate,
+)
 
 if TYPE_CHECKING:
     from pyswarm.proto.v1.control_pb2 import ClusterEvent
@@ -57,8 +61,17 @@ def passes(event: Mapping[str, Any], filters: Filters) -> bool:
         and filters.exact("scope", event["scope"])
         and filters.exact("image", actor, image, _without_tag(actor), _without_tag(image))
         and filters.labels(attributes)
-        and all(filters.begins(kind, actor, attributes.get("name", "")) for kind in _BY_NAME)
+        and all(filters.begins(kind, actor, attributes.get("name", "")) for kind in _BY_NAME if kind != "container")
+        and _is_of_container(actor, attributes, filters)
     )
+
+
+def _is_of_container(actor: str, attributes: Mapping[str, str], filters: Filters) -> bool:
+    name = attributes.get("name", "")
+    if filters.begins("container", actor, name):
+        return True
+    container_id, service_id = attributes.get("pyswarm.task", actor), attributes.get("pyswarm.service", "")
+    return any_refers_to(filters.values("container"), named_candidate(container_id, name, service_id=service_id))
 
 
 def _without_tag(reference: str) -> str:

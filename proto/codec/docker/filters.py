@@ -1,11 +1,12 @@
-"""The `filters` of a query. Values of one key are alternatives, but all labels must match; a key that is not given
-lets everything pass."""
+"""The `filters` of a query, and `--filter` of the command line. Values of one key are alternatives, but all labels
+must match; a key that is not given lets everything pass."""
 
 import re
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
 
 from pyswarm.proto.codec.docker.members import parse_json
+from pyswarm.proto.codec.docker.times import parse_time_or_age
 from pyswarm.proto.errors import InvalidArgument
 
 _REPEATS_MAX = 3
@@ -23,6 +24,9 @@ class Filters:
 
     def values(self, key: str) -> tuple[str, ...]:
         return self.given.get(key, ())
+
+    def adding(self, key: str, value: str) -> "Filters":
+        return Filters({**self.given, key: (*self.values(key), value)})
 
     def exact(self, key: str, *candidates: str) -> bool:
         """Whether one of the candidates is among the values."""
@@ -53,6 +57,12 @@ class Filters:
         if None in said or len(said) > 1:
             raise InvalidArgument(f"Invalid filter '{key}={','.join(self.given[key])}'", remedy="Write true or false.")
         return said.pop() if said else None
+
+    def until(self, now: float, *, key: str = "until") -> float:
+        """Return the moment before which objects match; infinity when the filter is not given."""
+        if len(self.values(key)) > 1:
+            raise InvalidArgument(f"more than one {key} filter specified", remedy="Give one.")
+        return parse_time_or_age(self.values(key)[0], now=now) if key in self else float("inf")
 
 
 _TRUTH = {"true": True, "1": True, "false": False, "0": False}

@@ -1,4 +1,4 @@
-"""Which images a Docker client means: by a name, by the filters of a list, or to be pruned (pure).
+"""Which images a Docker client means: by a name, or by the filters of a list (pure).
 
 Images are the runtime's messages, with their details.
 """
@@ -9,14 +9,11 @@ from fnmatch import fnmatchcase
 from typing import Final
 
 from pyswarm.proto.codec.docker.filters import Filters
-from pyswarm.proto.codec.docker.times import parse_moment
 from pyswarm.proto.codec.image_reference import ImageReference, parse_reference
-from pyswarm.proto.codec.units import parse_duration
-from pyswarm.proto.errors import InvalidArgument, InvalidReference, NotFound
+from pyswarm.proto.errors import InvalidReference, NotFound
 from pyswarm.proto.v1 import runtime_pb2 as pb
 
 FILTERS: Final = ("before", "dangling", "label", "reference", "since", "until")
-PRUNE_FILTERS: Final = ("dangling", "label", "label!", "until")
 _NO_IMAGE: Final = pb.Image()
 
 
@@ -58,7 +55,7 @@ def chosen(images: Sequence[pb.Image], filters: Filters, now: float) -> list[pb.
     Raises InvalidArgument, and NotFound for an image that `before` or `since` names.
     """
     dangling = filters.flag("dangling")
-    before = min([until_of(filters, now), *(_made_at(name, images) for name in filters.values("before"))])
+    before = min([filters.until(now), *(_made_at(name, images) for name in filters.values("before"))])
     since = max((_made_at(name, images) for name in filters.values("since")), default=float("-inf"))
     found = [
         _narrowed(image, filters.values("reference"))
@@ -69,19 +66,6 @@ def chosen(images: Sequence[pb.Image], filters: Filters, now: float) -> list[pb.
     ]
     named = [image for image in found if "reference" not in filters or image.references or image.details.digests]
     return sorted(named, key=lambda image: (-image.created_at, image.id))
-
-
-def prunable(images: Iterable[pb.Image], used: Collection[str], filters: Filters, now: float) -> list[pb.Image]:
-    """Return those without a name, or with `dangling=false` all, that no container is made of."""
-    is_all, until = filters.flag("dangling") is False, until_of(filters, now)
-    return [
-        image
-        for image in images
-        if image.id not in used
-        and (is_all or is_dangling(image))
-        and image.created_at < until
-        and filters.labels(image.details.labels)
-    ]
 
 
 def freed_bytes(images: Iterable[pb.Image], deleted: Collection[str]) -> int:
@@ -100,18 +84,6 @@ def is_dangling(image: pb.Image) -> bool:
     return not image.references
 
 
-def until_of(filters: Filters, now: float) -> float:
-    """Return the moment in the filter `until`, which may be given as a length of time before now."""
-    values = filters.values("until")
-    if len(values) > 1:
-        raise InvalidArgument("more than one until filter specified", remedy="Give one.")
-    if not values:
-        return float("inf")
-    if values[0].endswith(("h", "m", "s")):
-        return now - parse_duration(values[0])
-    return parse_moment(values[0], what="until")
-
-
 def _made_at(name: str, images: Sequence[pb.Image]) -> float:
     image = image_meant_by(name, images)
     if not image.id:
@@ -125,11 +97,11 @@ def _narrowed(image: pb.Image, patterns: Sequence[str]) -> pb.Image:
     narrow = pb.Image()
     narrow.CopyFrom(image)
     for names in (narrow.references, narrow.details.digests):
-        names[:] = [name for name in names if any(_matches(parse_reference(name), each) for each in patterns)]
+        names[:] = [name for name in names if any(matches_reference(parse_reference(name), each) for each in patterns)]
     return narrow
 
 
-def _matches(reference: ImageReference, pattern: str) -> bool:
+def matches_reference(reference: ImageReference, pattern: str) -> bool:
     """As a shell matches paths: a star does not stand for a slash."""
     bare = ImageReference(reference.registry, reference.repository)
     wanted = pattern.split("/")

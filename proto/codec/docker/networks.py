@@ -16,7 +16,6 @@ from pyswarm.proto.v1 import local_pb2
 Json = dict[str, Any]
 
 LIST_FILTERS: Final = ("dangling", "driver", "id", "label", "name", "scope", "type")
-PRUNE_FILTERS: Final = ("until", "label", "label!")
 
 PREDEFINED: Final[Mapping[str, Network]] = {
     name: Network(name, spec=NetworkSpec(name, driver=driver))

@@ -1,4 +1,4 @@
-"""Volumes in Docker's JSON, and which of them a list or a prune means (pure)."""
+"""Volumes in Docker's JSON, and which of them a list's filters select (pure)."""
 
 from collections.abc import Iterable, Mapping
 from typing import Any, Final
@@ -35,17 +35,5 @@ def chosen(volumes: Iterable[pb.Volume], filters: Filters) -> list[pb.Volume]:
         if dangling in (None, not each.containers)
         and filters.exact("driver", each.driver or LOCAL)
         and filters.pattern("name", each.name)
-        and filters.labels(each.labels)
-    ]
-
-
-def prunable(volumes: Iterable[pb.Volume], filters: Filters, version: tuple[int, int]) -> list[pb.Volume]:
-    """Return the node's own directories that no container has. From 1.42 on those with a name stay, unless `all`."""
-    is_all = filters.flag("all") or version < (1, 42)
-    return [
-        each
-        for each in volumes
-        if not (each.containers or each.options or each.driver not in ("", LOCAL))
-        and (is_all or each.anonymous)
         and filters.labels(each.labels)
     ]

@@ -1,8 +1,13 @@
-"""Which services, tasks, nodes, secrets and configs the `filters` of Docker's lists leave."""
+"""Which services, tasks, nodes, secrets and configs the filters of a list leave, in the CLI and in the API."""
 
 from typing import Final
 
 from pyswarm.proto.codec.docker.filters import Filters
+from pyswarm.proto.codec.name_resolution import (
+    any_refers_to,
+    service_in,
+    task_candidate,
+)
 from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.model.objects import STACK_LABEL, Config, Node, Revision, Secret, Service, Task
 from pyswarm.proto.model.spec import MODES
@@ -46,14 +51,26 @@ def is_service_kept(service: Service, filters: Filters) -> bool:
 
 
 def is_task_kept(
-    task: Task, service: Service | None, revision: Revision | None, filters: Filters, *, is_alike: bool
+    task: Task,
+    service: Service | None,
+    revision: Revision | None,
+    filters: Filters,
+    *,
+    is_alike: bool,
+    node: Node | None = None,
 ) -> bool:
     """Its service and node are the managers' to judge. `is_alike`: it runs what its service's present tasks do."""
     name = service.spec.name if service is not None else revision.service_name if revision is not None else ""
     is_present = service is not None and task.spec_version == service.spec_version
     return (
         filters.exact("desired-state", task.desired_state.name.lower())
-        and filters.begins("name", f"{name}.{task.slot or task.node_id}.{task.id}")
+        and filters.begins("id", task.id)
+        and (
+            filters.begins("name", f"{name}.{task.slot or task.node_id}.{task.id}")
+            or any_refers_to(
+                filter(service_in, filters.values("name")), task_candidate(task, service, node, former_name=name)
+            )
+        )
         and filters.exact("runtime", "container")
         and filters.labels(service.spec.labels if service is not None else {})
         and ("_up-to-date" not in filters or is_present or is_alike)
@@ -64,7 +81,7 @@ def is_node_kept(node: Node, filters: Filters) -> bool:
     return (
         filters.begins("id", node.id)
         and filters.begins("name", node.description.hostname, node.spec.name)
-        and filters.exact("role", node.spec.role.name.lower())
+        and filters.exact("role", node.role.name.lower())
         and filters.exact("membership", "accepted")
         and filters.labels(node.description.engine_labels)
         and filters.labels(node.spec.labels, "node.label")

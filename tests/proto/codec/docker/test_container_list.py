@@ -13,6 +13,7 @@ from pyswarm.proto.codec.docker.container_state import Seen, joined
 from pyswarm.proto.codec.docker.filters import Filters, parse_filters
 from pyswarm.proto.codec.docker.image_json import summary_json
 from pyswarm.proto.codec.docker.image_removal import check_removal
+from pyswarm.proto.codec.docker.prune import select_images
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument
 from pyswarm.proto.v1 import local_pb2
 from pyswarm.proto.v1 import runtime_pb2 as pb
@@ -143,8 +144,11 @@ def test_an_image_is_listed_with_the_names_that_were_asked_for_and_a_pinned_one_
 
 def test_a_prune_spares_names_and_users_and_counts_a_shared_layer_only_when_it_goes() -> None:
     every = [*IMAGES.values()]
-    assert image_list.prunable(every, (), Filters(), 0) == [NAMELESS]
-    assert image_list.prunable(every, {BASE.id, PINNED.id}, filters("dangling=false"), 0) == [CHILD, NAMELESS]
+    assert select_images(every, Filters(), used_ids=(), kept={}, now=0) == [NAMELESS]
+    assert select_images(every, filters("dangling=false"), used_ids={BASE.id, PINNED.id}, kept={}, now=0) == [
+        CHILD,
+        NAMELESS,
+    ]
     assert [image_list.freed_bytes(every, gone) for gone in ({CHILD.id}, {CHILD.id, BASE.id})] == [7, 12]
 
 
