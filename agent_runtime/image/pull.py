@@ -27,8 +27,10 @@ from pyswarm.agent_runtime.image.manifest import (
     read_manifest,
 )
 from pyswarm.agent_runtime.image.registry import Registry
+from pyswarm.agent_runtime.image.shared_progress import SharedProgress
 from pyswarm.agent_runtime.threads import to_its_end
 from pyswarm.proto.codec.image_reference import ImageReference
+from pyswarm.proto.codec.pull_totals import PullTotals
 from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.v1 import runtime_pb2 as pb
 
@@ -81,6 +83,7 @@ class Puller:
         self._has_recipes = has_recipes
         self._fetching = KeyedLocks()
         self._unpacking = KeyedLocks()
+        self._layer_progress = SharedProgress()
         self.arrivals = Arrivals()
 
     async def pull(
@@ -145,8 +148,12 @@ class Puller:
         chains = chain_ids(stack)
         slots = asyncio.Semaphore(LAYERS_AT_ONCE)
         are_there = [asyncio.Event() for _ in chains]
+        totals = PullTotals([descriptor.size for descriptor in descriptors])
 
-        async def bring(position: int) -> bool:
+        def report(position: int, step: pb.PullProgress) -> None:
+            progress(totals.with_totals(position, step))
+
+        async def bring(position: int, publish: Progress) -> bool:
             chain, diff_id = chains[position], stack[position]
             async with self._unpacking[f"{wanted.registry} {chain}"]:
                 if self._layers.has(chain) and (not with_recipes or self._layers.recipes.has(diff_id)):
@@ -157,7 +164,7 @@ class Puller:
                         async with slots:
                             growing = readable.enter_context(self.arrivals.layer(diff_id))
                             coming = _Coming(wanted.registry, descriptors[position], diff_id, half, growing)
-                            await self._extract(registry, coming, progress)
+                            await self._extract(registry, coming, publish)
                         if position:
                             await are_there[position - 1].wait()
                         # Whoever cancels it clears away what it leaves.
@@ -167,9 +174,11 @@ class Puller:
                 return True
 
         async def layer(position: int) -> None:
-            is_new = await self.arrivals.bring(chains[position], partial(bring, position))
+            key = f"{wanted.registry} {descriptors[position].digest}"
+            with self._layer_progress.subscribe(key, partial(report, position)) as publish:
+                is_new = await self.arrivals.bring(chains[position], partial(bring, position, publish))
             status = "Pull complete" if is_new else "Already exists"
-            progress(pb.PullProgress(status=status, layer=_short(descriptors[position])))
+            report(position, pb.PullProgress(status=status, layer=_short(descriptors[position])))
             are_there[position].set()
 
         try:
@@ -184,15 +193,16 @@ class Puller:
         descriptor, name = coming.descriptor, _short(coming.descriptor)
         blob = self._content.path(descriptor.digest)
 
+        def report_bytes(count: int) -> None:
+            total = max(0, descriptor.size)
+            progress(pb.PullProgress(status="Downloading", layer=name, current_bytes=count, total_bytes=total))
+
         async def counted() -> AsyncIterator[bytes]:
             count = 0
+            report_bytes(count)
             async for chunk in registry.blob(descriptor):
                 count += len(chunk)
-                progress(
-                    pb.PullProgress(
-                        status="Downloading", layer=name, current_bytes=count, total_bytes=max(0, descriptor.size)
-                    )
-                )
+                report_bytes(count)
                 yield chunk
 
         # Equal layers of different stacks come in the same archive, which may be in one stack twice.

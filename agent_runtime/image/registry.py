@@ -20,7 +20,7 @@ from pyswarm.agent_runtime.image.challenges import Challenge, read_challenges
 from pyswarm.agent_runtime.image.logins import NOBODY, Login
 from pyswarm.agent_runtime.image.manifest import INDEX_TYPES, MANIFEST_TYPES, Descriptor, read_json
 from pyswarm.agent_runtime.image.retries import Retries, Tell, seconds_until_welcome
-from pyswarm.agent_runtime.image.web import Body, Web
+from pyswarm.agent_runtime.image.web import Body, NoAnswer, Web
 from pyswarm.proto.codec.image_reference import ImageReference
 from pyswarm.proto.errors import InvalidArgument, NotFound, PermissionDenied, Unavailable
 
@@ -174,6 +174,7 @@ class Registry:
                     headers=headers,
                     authorization=self._authorization if is_ours else "",
                     data=body() if body is not None else None,
+                    is_metadata=method in ("GET", "HEAD") and "/blobs/" not in place,
                 ) as response:
                     answered = True
                     if response.status in good:
@@ -188,12 +189,14 @@ class Registry:
                             has_fresh_token = True
                             continue
                         except Unavailable as error:
+                            if isinstance(error.__cause__, NoAnswer):
+                                raise
                             refused = error  # who gives out tokens fails in passing, too
                     elif response.status not in _PASSING:
                         raise refused
                     elif self._is_to_be_silent(response, retries):
                         continue
-            except aiohttp.ClientConnectorDNSError as error:
+            except (aiohttp.ClientConnectorDNSError, NoAnswer) as error:
                 raise self._unreachable(error) from error
             except aiohttp.ClientConnectorCertificateError as error:
                 raise Unavailable(
@@ -249,7 +252,7 @@ class Registry:
         self._web.check_transport(URL(self._base), URL(realm, encoded=True))
         try:
             async with self._web.ask(
-                self._session, method, address, headers={}, authorization=authorization, data=form
+                self._session, method, address, headers={}, authorization=authorization, data=form, is_metadata=True
             ) as response:
                 if response.status != 200:
                     raise await self._refused(response, "a token")
@@ -280,9 +283,14 @@ class Registry:
         )
 
     def _unreachable(self, error: BaseException) -> Unavailable:
-        reason = str(error) or type(error).__name__
+        reason = str(error) or ("its answer has stalled" if isinstance(error, TimeoutError) else type(error).__name__)
         if isinstance(error, aiohttp.ClientConnectorDNSError):
             reason = error.os_error.strerror or reason
+        if isinstance(error, NoAnswer):
+            return Unavailable(
+                f"cannot reach registry {self._name}: {reason}",
+                remedy="It accepts connections: check the registry itself, and any proxy in front of it.",
+            )
         return Unavailable(
             f"cannot reach registry {self._name}: {reason}",
             remedy="Check the address; a registry without TLS must be listed under insecure-registries in config.toml.",
@@ -290,22 +298,30 @@ class Registry:
 
 
 async def _chunks(answer: aiohttp.ClientResponse) -> AsyncIterator[bytes]:
-    """Yield a body in pieces. Raises TimeoutError when it falls silent."""
+    """Yield a body in pieces. Raises TimeoutError when it stalls or only trickles."""
+    now = asyncio.get_running_loop().time
+    waited_seconds, received = 0.0, 0
     while True:
-        async with asyncio.timeout(web_module.SILENCE_SECONDS):
+        # Only the time spent waiting for the registry counts, not the time that the caller takes.
+        started_at = now()
+        async with asyncio.timeout(web_module.SILENCE_SECONDS - waited_seconds):
             chunk = await answer.content.read(CHUNK_BYTES)
         if not chunk:
             return
+        waited_seconds, received = waited_seconds + now() - started_at, received + len(chunk)
+        if received >= web_module.SILENCE_BYTES:
+            waited_seconds, received = 0.0, 0
         yield chunk
 
 
 async def _read(answer: aiohttp.ClientResponse, limit: int) -> bytes:
     """Return a body, or its beginning when it has more than `limit` bytes."""
     data = bytearray()
-    async for chunk in _chunks(answer):
-        data += chunk
-        if len(data) > limit:
-            break
+    async with asyncio.timeout(web_module.METADATA_SECONDS):
+        async for chunk in _chunks(answer):
+            data += chunk
+            if len(data) > limit:
+                break
     return bytes(data)
 
 

@@ -28,6 +28,7 @@ from pyswarm.agent_runtime.image.pull import KeyedLocks, Progress, Puller
 from pyswarm.agent_runtime.image.push import Pushed, Pusher, Report
 from pyswarm.agent_runtime.image.registry import Registry
 from pyswarm.agent_runtime.image.retries import Tell
+from pyswarm.agent_runtime.image.shared_progress import SharedProgress
 from pyswarm.agent_runtime.image.web import Web
 from pyswarm.agent_runtime.threads import to_its_end
 from pyswarm.proto.codec.image_reference import ImageReference, parse_reference
@@ -58,6 +59,7 @@ class ImageStore:
         self._puller = Puller(self._content, self._layers, self._known.is_complete, self._known.has_recipes)
         # One pull of a reference at a time: the second finds the first one's work done.
         self._pulling = KeyedLocks()
+        self._pull_progress = SharedProgress()
         self._adding = 0
         self._collecting = asyncio.Lock()
         self._has_garbage = False
@@ -129,6 +131,18 @@ class ImageStore:
         InvalidReference, NotFound, PermissionDenied, Unavailable, WrongDigest, ResourceExhausted, BadLayer.
         """
         wanted = parse_reference(reference)
+        with self._pull_progress.subscribe(str(wanted), progress) as publish:
+            return await self._pull(wanted, publish, with_recipes=with_recipes, login=login, platform=platform)
+
+    async def _pull(
+        self,
+        wanted: ImageReference,
+        progress: Progress,
+        *,
+        with_recipes: bool,
+        login: pb.RegistryLogin | None,
+        platform: str,
+    ) -> LocalImage:
         for_a_task = bool(wanted.digest) and not with_recipes
         async with self._addition(), self._pulling[str(wanted)]:
             digest = self._references.get(str(wanted)) if wanted.digest and not platform else None

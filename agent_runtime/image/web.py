@@ -25,8 +25,11 @@ from pyswarm.proto.errors import FailedPrecondition, PermissionDenied
 CONNECT_SECONDS = 5.0
 ANSWER_SECONDS = 300.0
 """Until an answer begins: a cache may first have to fetch a whole layer from where it comes from."""
+METADATA_SECONDS = 30.0
+"""Until the answer with a manifest or a token begins, and again until it is complete."""
 SILENCE_SECONDS = 30.0
-"""Between two pieces of an answer."""
+SILENCE_BYTES = 16 * 1024
+"""A body of which fewer bytes arrive in that time counts as stalled."""
 REDIRECTS_MAX = 10
 _REDIRECTS = {301, 302, 303, 307, 308}
 _KEEPALIVE = (
@@ -38,6 +41,10 @@ _KEEPALIVE = (
 
 Body = AsyncIterator[bytes] | bytes | dict[str, str] | None
 """What is sent: pieces of which nobody knows the sum, all at once, or a form."""
+
+
+class NoAnswer(TimeoutError):
+    """A server accepted the connection and did not begin to answer in time."""
 
 
 class Web:
@@ -78,18 +85,19 @@ class Web:
         headers: Mapping[str, str],
         authorization: str = "",
         data: Body = None,
+        is_metadata: bool = False,
     ) -> AsyncIterator[aiohttp.ClientResponse]:
         """Yield the answer to a request, from wherever it leads to; `authorization` is for the first host alone.
 
         Raises PermissionDenied when it leads from TLS to plain text, FailedPrecondition for certificates that cannot be
-        read, and what aiohttp raises.
+        read, NoAnswer, and what aiohttp raises.
         """
         # Registries lead to signed addresses: one that is quoted anew may not be what was signed.
         url = start = URL(address, encoded=True)
         for _ in range(REDIRECTS_MAX):
             self.check_transport(start, url)
             shown = {"Authorization": authorization} if authorization and url.origin() == start.origin() else {}
-            async with asyncio.timeout(ANSWER_SECONDS) as limit:
+            async with _answer_timeout(METADATA_SECONDS if is_metadata else ANSWER_SECONDS) as limit:
                 response = await session.request(
                     method,
                     url,
@@ -122,6 +130,17 @@ class Web:
                     if (folder / name).is_dir():
                         return _context(folder / name)
         return True
+
+
+@asynccontextmanager
+async def _answer_timeout(seconds: float) -> AsyncIterator[asyncio.Timeout]:
+    try:
+        async with asyncio.timeout(seconds) as limit:
+            yield limit
+    except TimeoutError as error:
+        if limit.expired():
+            raise NoAnswer(f"no answer within {seconds:g} s") from error
+        raise
 
 
 def _context(folder: Path) -> ssl.SSLContext:

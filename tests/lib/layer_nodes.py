@@ -24,6 +24,7 @@ from pyswarm.proto.tickets import make_ticket
 from pyswarm.proto.v1 import layers_pb2 as pb
 from pyswarm.proto.v1.layers_pb2_grpc import add_LayerExchangeServicer_to_server
 from pyswarm.worker.layers.part import LayersPart
+from pyswarm.worker.layers.pull_status import PullStatus
 
 CLUSTER = "cluster-1"
 
@@ -43,10 +44,11 @@ class LayerNode:
         await self.store.load(chunks())
         self.part.told.take({image.digest: pb.AssignedImage(id=image.digest, may_be_asked_for=True)})
 
-    async def fetch(self, told: pb.AssignedImage) -> str:
+    async def fetch(self, told: pb.AssignedImage, status: PullStatus | None = None) -> str:
         """Do as for a task; return the remark."""
         self.part.told.take({told.id: told})
-        return await self.part.bring(told.reference, partial(self.store.pull, told.reference, lambda _: None))
+        pull = partial(self.store.pull, told.reference, lambda _: None)
+        return await self.part.bring(told.reference, pull, status or PullStatus(told.reference))
 
 
 def assigned(

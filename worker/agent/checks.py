@@ -7,6 +7,7 @@ readiness check whether it gets new connections.
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 
+from pyswarm.proto.codec.task_waits import DETAIL
 from pyswarm.proto.model.spec import ContainerSpec, HealthConfig
 from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.worker.agent.health import Health, HealthState, begun, effective
@@ -93,6 +94,24 @@ class Checks:
         if self._readiness_config is None:
             return True
         return self._readiness is not None and self._readiness.health.verdict is HealthState.PASSING
+
+    def start_status(self) -> tuple[str, str]:
+        """Return what a starting task waits for, and an error once a failed probe counts against its retries.
+
+        Failures in the start period, and those before the first interval is over, are expected.
+        """
+        is_healthy = self.health is HealthState.PASSING
+        config, prober = (
+            (self._readiness_config, self._readiness) if is_healthy else (self._health_config, self._health)
+        )
+        check = "its readiness check" if is_healthy else "its health check"
+        reason = f"waiting for {check}"
+        output = prober.health.output if prober is not None else ""
+        if prober is not None and prober.health.failures:
+            return reason, f"{check} fails: {output}" if output else f"{check} fails"
+        if config is not None and config.start_period_seconds:
+            reason += f" (start period {config.start_period_seconds:g} s)"
+        return reason + (DETAIL + output if output else ""), ""
 
     @property
     def complaint(self) -> str:

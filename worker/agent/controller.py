@@ -14,8 +14,9 @@ from pyswarm.proto.log import get_logger
 from pyswarm.proto.model.objects import TaskStatus
 from pyswarm.proto.model.states import TaskState
 from pyswarm.proto.v1 import runtime_pb2 as pb
+from pyswarm.worker.agent.checks import Checks
 from pyswarm.worker.agent.health_watch import HealthWatch
-from pyswarm.worker.agent.holdings import Belongings, Holding
+from pyswarm.worker.agent.holdings import Belongings, Holding, runtime_wait_reason
 from pyswarm.worker.agent.journal import Accepted
 from pyswarm.worker.agent.listening import until_listening
 from pyswarm.worker.agent.network_wish import expected_ports, is_dealt_to, published_ports
@@ -23,6 +24,7 @@ from pyswarm.worker.agent.new_files import NewFiles
 from pyswarm.worker.agent.record import TaskRecord, lets_connections_in
 from pyswarm.worker.agent.steps import Step, final_status, next_step
 from pyswarm.worker.agent.task_container import TaskContainer
+from pyswarm.worker.agent.wait_reporter import WaitReporter
 from pyswarm.worker.agent.workplace import Workplace
 
 log = get_logger(__name__)
@@ -40,7 +42,8 @@ class TaskController:
         """`holdings` is all that a task may hold on this node, in order."""
         self._at = at
         self._record = TaskRecord(accepted, at)
-        self._container = TaskContainer(at.runtime, accepted.task.id)
+        self._wait = WaitReporter(at.waiting, lambda: self.status, self._record.note_wait)
+        self._container = TaskContainer(at.runtime, accepted.task.id, self._wait.begin)
         self._belongings = Belongings(accepted.task.id, holdings, may_hold=self._record.state >= TaskState.PREPARING)
         self._woken = asyncio.Event()
         self._woken.set()
@@ -103,7 +106,10 @@ class TaskController:
     async def run(self) -> None:
         """Drive the task until it is unassigned and gone."""
         async with asyncio.TaskGroup() as group:
-            await self._live(group)
+            try:
+                await self._live(group)
+            finally:
+                self._wait.end()
             self._is_over.set()
             self._health.end()
 
@@ -143,15 +149,15 @@ class TaskController:
         )
         match step:
             case Step.WAIT:
-                if self._record.state is TaskState.STARTING and checks.complaint:
-                    self._note_cause(f"its health check fails: {checks.complaint}")
+                if self._record.state is TaskState.STARTING and checks.exist:
+                    self._wait_for_checks(checks)
                 return False
             case Step.ACCEPT:
                 self._note(TaskState.ACCEPTED, "accepted")
             case Step.PREPARE:
                 await self._prepare()
             case Step.START:
-                await self._start(is_gated=checks.exist)
+                await self._start(checks)
             case Step.RUN:
                 await self._open()
                 self._note(TaskState.RUNNING, "started" + self._remark)
@@ -179,7 +185,8 @@ class TaskController:
     async def _prepare(self) -> None:
         if self._record.state < TaskState.PREPARING:
             self._note(TaskState.PREPARING, "preparing")
-        given = await self._belongings.prepare(self._record.accepted)
+        given = await self._belongings.prepare(self._record.accepted, self._wait.begin)
+        self._wait.end()
         if given is None:
             return
         assert given.container is not None, "it is the last that a task is given"
@@ -190,21 +197,34 @@ class TaskController:
         if self._record.state < TaskState.READY:
             self._note(TaskState.READY, "prepared")
 
-    async def _start(self, *, is_gated: bool) -> None:
+    async def _start(self, checks: Checks) -> None:
+        is_gated = checks.exist
         if self._record.state < TaskState.STARTING:
-            self._note(TaskState.STARTING, "starting: waiting for its health check" if is_gated else "starting")
+            self._note(TaskState.STARTING, f"starting: {checks.start_status()[0]}" if is_gated else "starting")
         exposed = self._health.image.exposed_tcp_ports if self._health.image is not None else ()
         expected = frozenset() if is_gated else expected_ports(self._record.accepted, exposed)
         # Before it starts, so that a port that cannot be had costs no start.
+        self._wait.begin("publishing its ports")
         if expected:
             await self._at.network.check(published_ports(self._record.accepted))
         elif not is_gated:
             await self._open()
         # A task runs once: not even a power cut may make one forget that its container was started.
+        self._wait.begin("waiting for the node's disk")
         await self._at.journal.synced()
+        self._wait.begin(runtime_wait_reason(self._record.accepted, "start"))
         await self._container.start()
         if expected and self._container.seen is not None:
+            self._wait.begin(f"waiting for it to listen on port {' or '.join(map(str, sorted(expected)))}")
             await until_listening(self._container.seen.pid, expected, goes_on=self._is_to_serve)
+
+    def _wait_for_checks(self, checks: Checks) -> None:
+        reason, error = checks.start_status()
+        if error:
+            self._note_cause(error)
+        elif self.status.err:
+            self._record.note_wait(f"starting: {reason}")
+        self._wait.begin(reason)
 
     def _is_to_serve(self) -> bool:
         return self._is_assigned and self._record.desired <= TaskState.COMPLETE and self._container.is_running
@@ -225,6 +245,7 @@ class TaskController:
         spec = self._record.accepted.spec.container_spec
         delay = max(spec.drain_delay_seconds, LAST_CONNECTIONS_SECONDS if is_dealt_to(self._record.accepted) else 0.0)
         if was_open and delay:
+            self._wait.begin(f"letting its connections finish for {delay:g} s (drain delay)")
             await self._container.wait_for_end(delay)
         await self._container.end(spec)
         await self._note_end(was_asked=True)
@@ -283,6 +304,7 @@ class TaskController:
             self._note(self._record.state, self.status.message, why)
 
     def _note(self, state: TaskState, message: str, err: str = "", node_condition: str = "") -> None:
+        self._wait.end()
         self._record.note(state, message, err, container=self._container.seen, node_condition=node_condition)
         if state.is_terminal:
             self._health.end()

@@ -8,7 +8,7 @@ Not here: what comes and goes while a container runs, as its open ports and its 
 """
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Protocol
 
 from msgspec import Struct
@@ -18,11 +18,13 @@ from pyswarm.proto.codec.powers import powers_of, remedy_for, why_not
 from pyswarm.proto.errors import FailedPrecondition, NotFound
 from pyswarm.proto.log import get_logger
 from pyswarm.proto.model.spec import Mount
+from pyswarm.proto.model.states import MountType
 from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.worker.agent.container_config import container_config, values_of, with_values
 from pyswarm.worker.agent.images import Fetched
 from pyswarm.worker.agent.journal import Accepted
 from pyswarm.worker.agent.network_wish import wish_of
+from pyswarm.worker.agent.wait_reporter import WaitReason
 from pyswarm.worker.agent.workplace import Workplace
 from pyswarm.worker.network.networks import Joined
 
@@ -36,6 +38,8 @@ class Given(Struct, frozen=True):
     joined: Joined | None = None
     files: tuple[Mount, ...] = ()
     container: pb.Container | None = None
+    report_wait: Callable[[WaitReason], None] = lambda _: None
+    """Call it before a step that can block. If the step lasts, `service ps`, `why` and deploys show the reason."""
 
 
 class Holding(Protocol):
@@ -64,7 +68,9 @@ class ImageHolding:
         self._images = at.images
 
     async def prepare(self, task: Accepted, given: Given) -> Given:
-        return replace(given, image=await self._images.for_task(task.spec.container_spec.image))
+        reference = task.spec.container_spec.image
+        given.report_wait(self._images.status(reference).reason)
+        return replace(given, image=await self._images.for_task(reference))
 
     async def release(self, task_id: str) -> None:
         """Nothing is a single task's."""
@@ -97,6 +103,7 @@ class NetworkHolding:
         self._network = at.network
 
     async def prepare(self, task: Accepted, given: Given) -> Given:
+        given.report_wait("setting up its networks")
         return replace(given, joined=await self._network.join(wish_of(task)))
 
     async def release(self, task_id: str) -> None:
@@ -116,6 +123,7 @@ class FilesHolding:
         spec = task.spec.container_spec
         if not spec.secrets and not spec.configs:
             return given
+        given.report_wait("writing its secrets and configs")
         values = values_of(task, self._at.node_id, self._at.node)
         files = await self._at.secrets.write(task.task.id, with_values(task, values), values)
         return replace(given, files=files)
@@ -139,6 +147,7 @@ class ContainerHolding:
         config = container_config(task, node_id=at.node_id, node=at.node, joined=given.joined, files=given.files)
         if given.image is not None and given.image.stands_in:
             config.image = given.image.image.id
+        given.report_wait(runtime_wait_reason(task, "create"))
         return replace(given, container=await self._at.runtime.create(task.task.id, config))
 
     async def release(self, task_id: str) -> None:
@@ -146,6 +155,18 @@ class ContainerHolding:
             await self._at.runtime.remove(task_id, force=True)
         except NotFound:
             log.debug("the container was gone already", task=task_id)
+
+
+def runtime_wait_reason(task: Accepted, verb: str) -> str:
+    """Return what a call to the runtime waits for. Volumes of plugins and file servers are the likely cause."""
+    mounts = task.spec.container_spec.mounts
+    volumes = [
+        f"{mount.source or mount.target} ({mount.volume.driver or mount.volume.options.get('type', 'local')})"
+        for mount in mounts
+        if mount.type is MountType.VOLUME and mount.volume and (mount.volume.driver or mount.volume.options)
+    ]
+    reason = f"waiting for the runtime to {verb} its container"
+    return f"{reason} with volume {', '.join(volumes)}" if volumes else reason
 
 
 def holdings(at: Workplace) -> tuple[Holding, ...]:
@@ -165,9 +186,9 @@ class Belongings:
         """Whether any of these goes with the task's end."""
         self._waiting: asyncio.Timeout | None = None
 
-    async def prepare(self, task: Accepted) -> Given | None:
+    async def prepare(self, task: Accepted, report_wait: Callable[[WaitReason], None]) -> Given | None:
         """Prepare all of it; None when that was given up."""
-        given = Given()
+        given = Given(report_wait=report_wait)
         for number, holding in enumerate(self._all, start=1):
             self._held = max(self._held, number)
             self.must_go |= not holding.outlives_its_task

@@ -1,18 +1,25 @@
 """The images that this node's tasks need, fetched once for all tasks that ask at the same time."""
 
+import asyncio
+from contextlib import suppress
 from weakref import WeakValueDictionary
 
 from msgspec import Struct
 
 from pyswarm.proto.codec.image_reference import parse_reference, without_digest
-from pyswarm.proto.errors import Internal, SwarmError
+from pyswarm.proto.errors import Internal, InvalidReference, SwarmError
 from pyswarm.proto.log import get_logger
 from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.worker.agent.turns import SharedTurns
 from pyswarm.worker.layers.part import LayersPart, OutOfReach
+from pyswarm.worker.layers.pull_status import PullStatus
 from pyswarm.worker.runtime.port import RuntimePort
 
 log = get_logger(__name__)
+
+LOCAL_FALLBACK_SECONDS = 10.0
+PROGRESS_BYTES_MIN = 100_000
+"""A task starts from the image that the node has when its pull gains fewer bytes than these in that time."""
 
 
 class Fetched(Struct, frozen=True):
@@ -33,6 +40,11 @@ class Images:
         self._runtime = runtime
         self._layers = layers
         self._turns: WeakValueDictionary[str, SharedTurns[Fetched]] = WeakValueDictionary()
+        self._statuses: WeakValueDictionary[str, PullStatus] = WeakValueDictionary()
+
+    def status(self, reference: str) -> PullStatus:
+        """Return the progress of an image's pull. It stays current for as long as the caller keeps it."""
+        return self._statuses.setdefault(reference, PullStatus(reference))
 
     async def pull(self, reference: str) -> pb.Image:
         """Make an image present and return it: what the registry has now, else the one that is here.
@@ -51,13 +63,34 @@ class Images:
     async def for_task(self, reference: str) -> Fetched:
         """As `have`. Where a firewall keeps an image of the cluster away, one that was loaded here by its tag does."""
         try:
-            return await self.have(reference)
+            return await self._have_unless_stalled(reference)
         except OutOfReach as error:
             tag = str(parse_reference(without_digest(reference)))
             for image in await self._runtime.images():
                 if tag in image.references:
                     return Fetched(image, f"{error.message}; it runs this node's own {tag}", stands_in=True)
             raise
+
+    async def _have_unless_stalled(self, reference: str) -> Fetched:
+        """As `have`, but cancel a pull that makes no progress if the node has the image."""
+        status = self.status(reference)
+        pull = asyncio.create_task(self.have(reference), name=f"pull-{reference}")
+        try:
+            while True:
+                bytes_before, was_unpacking = status.current_bytes, status.is_unpacking
+                if (await asyncio.wait([pull], timeout=LOCAL_FALLBACK_SECONDS))[0]:
+                    return pull.result()
+                if was_unpacking or status.is_unpacking or status.current_bytes - bytes_before >= PROGRESS_BYTES_MIN:
+                    continue
+                if (local := await self._local(reference)) is not None:
+                    remark = f"no progress for {LOCAL_FALLBACK_SECONDS:g} s ({status.reason()})"
+                    log.warning("using the image that is here", image=reference, reason=remark)
+                    return Fetched(
+                        local, f"{remark}; it runs this node's own copy", stands_in=_lacks_name(local, reference)
+                    )
+        finally:
+            if pull.cancel():
+                await asyncio.wait([pull])
 
     async def keep(self, reference: str) -> None:
         """See to it that an image is here by this name. One that is causes no pull, and so no event of one."""
@@ -72,26 +105,45 @@ class Images:
     async def _fetched(self, reference: str) -> Fetched:
         pulled: list[pb.Image] = []
 
+        status = self.status(reference)
+
         async def pull() -> None:
-            pulled.append(await self._pulled(reference))
+            pulled.append(await self._pulled(reference, status))
 
-        remark = await self._layers.bring(reference, pull) if self._layers is not None else ""
-        return Fetched(pulled[0] if pulled else await self._pulled(reference), remark)
+        remark = await self._layers.bring(reference, pull, status) if self._layers is not None else ""
+        image = pulled[0] if pulled else await self._pulled(reference, status)
+        return Fetched(image, remark, stands_in=_lacks_name(image, reference))
 
-    async def _pulled(self, reference: str) -> pb.Image:
+    async def _pulled(self, reference: str, status: PullStatus) -> pb.Image:
+        status.restart("waiting for the runtime")
         try:
             async for progress in self._runtime.pull(reference):
                 if progress.HasField("image"):
                     return progress.image
+                status.update(progress)
             raise Internal(f"the runtime ended the pull of {reference} without an image")
         except SwarmError as error:
-            for image in await self._runtime.images():
-                if any(_names(name, reference) for name in (*image.references, image.id)):
-                    log.warning("using the image that is here", image=reference, reason=error.message)
-                    return image
-            raise
+            if (image := await self._local(reference)) is None:
+                raise
+            log.warning("using the image that is here", image=reference, reason=error.message)
+            return image
+
+    async def _local(self, reference: str) -> pb.Image | None:
+        """Return the image that this node has by that name, preferably one that has the tag itself."""
+        images = await self._runtime.images()
+        matches = [each for each in images if any(_names(name, reference) for name in (*each.references, each.id))]
+        return min(matches, key=lambda image: _lacks_name(image, reference), default=None)
+
+
+def _lacks_name(image: pb.Image, reference: str) -> bool:
+    """Whether an image is stored only as `TAG@DIGEST`, so that the runtime may not find it by its tag."""
+    names = [name for name in image.references if _names(name, reference)]
+    return "@" not in reference and bool(names) and all("@" in name for name in names)
 
 
 def _names(name: str, reference: str) -> bool:
     """Whether an image's name is what `reference` means; the runtime stores normalised ones."""
-    return name == reference or name.endswith(f"/{reference}") or name.split("@")[0] == reference
+    spellings = {reference}
+    with suppress(InvalidReference):  # an image id
+        spellings.add(str(parse_reference(reference)))
+    return name in spellings or name.partition("@")[0] in spellings

@@ -85,6 +85,12 @@ class TaskRecord:
         tell = log.info if state >= TaskState.RUNNING else log.debug
         tell("task moved", task=self.task_id, state=state.name.lower(), **({"err": err} if err else {}))
 
+    def note_wait(self, message: str) -> None:
+        """Report what the task is waiting for in its current state. Not journaled: the next agent finds out itself."""
+        status = replace(self.status, message=message, err="")
+        self.accepted = replace(self.accepted, status=status)
+        self._report(self.task_id, status)
+
     def note_shut(self, message: str, *, is_shut: bool, container: pb.Container | None) -> None:
         """Record whether a task that runs gets connections."""
         self.accepted = replace(self.accepted, is_shut=is_shut)

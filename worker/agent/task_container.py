@@ -5,7 +5,7 @@ grace period. Keeping new connections away, and waiting for the old ones, comes 
 """
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 
 from pyswarm.proto.errors import SwarmError
@@ -21,7 +21,8 @@ HOOK_LEAVES_SECONDS = 1.0
 
 
 class TaskContainer:
-    def __init__(self, runtime: RuntimePort, task_id: str) -> None:
+    def __init__(self, runtime: RuntimePort, task_id: str, report_wait: Callable[[str], None]) -> None:
+        self._report_wait = report_wait
         self._runtime = runtime
         self._task_id = task_id
         self.seen: pb.Container | None = None
@@ -68,8 +69,10 @@ class TaskContainer:
         grace = spec.stop_grace_period_seconds
         ends_at = clock.time() + grace
         if spec.pre_stop and not self._ended.is_set():
+            self._report_wait(f"running its pre-stop hook, for up to {grace:g} s")
             await self._run_hook(spec.pre_stop, grace)
             grace = max(min(HOOK_LEAVES_SECONDS, grace), ends_at - clock.time())
+        self._report_wait(f"waiting up to {round(grace, 1):g} s for it to exit (stop grace period)")
         self.see(await self._runtime.stop(self._task_id, grace_seconds=grace))
 
     async def _run_hook(self, args: Sequence[str], seconds: float) -> None:

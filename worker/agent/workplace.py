@@ -2,12 +2,13 @@
 
 from collections.abc import Callable
 
-from msgspec import Struct
+from msgspec import Struct, field
 
 from pyswarm.proto.clock import Clock
 from pyswarm.proto.model.objects import NodeDescription, TaskStatus
 from pyswarm.worker.agent.images import Images
 from pyswarm.worker.agent.journal import Journal
+from pyswarm.worker.agent.wait_reporter import WaitReporter
 from pyswarm.worker.network.networks import Networks
 from pyswarm.worker.runtime.port import RuntimePort
 from pyswarm.worker.secrets.files import SecretFiles
@@ -24,3 +25,5 @@ class Workplace(Struct, frozen=True):
     clock: Clock
     node_id: str
     node: NodeDescription
+    waiting: set[WaitReporter] = field(default_factory=set)
+    """The reporters of all tasks that are waiting for something now."""

@@ -5,12 +5,14 @@ the order in which its source gets them. Sources that were too slow are asked on
 """
 
 import asyncio
+import json
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from contextlib import aclosing, suppress
 from functools import partial
 from pathlib import Path
 from typing import Any
 
+from pyswarm.proto.codec.pull_totals import PullTotals
 from pyswarm.proto.errors import (
     FailedPrecondition,
     NotFound,
@@ -25,8 +27,10 @@ from pyswarm.proto.log import get_logger
 from pyswarm.proto.own_task import in_own_task
 from pyswarm.proto.v1 import layers_pb2 as pb
 from pyswarm.proto.v1 import layers_pb2_grpc
+from pyswarm.proto.v1.runtime_pb2 import PullProgress
 from pyswarm.worker.layers import speed
 from pyswarm.worker.layers.part import OutOfReach
+from pyswarm.worker.layers.pull_status import PullStatus
 from pyswarm.worker.layers.source import Shut, Source, TooSlow
 
 log = get_logger(__name__)
@@ -49,7 +53,11 @@ class Fetcher:
         self._registry_failed: dict[str, tuple[float, SwarmError]] = {}
 
     async def fetch(
-        self, reference: str, told: Callable[[], pb.AssignedImage], pull: Callable[[], Awaitable[object]]
+        self,
+        reference: str,
+        told: Callable[[], pb.AssignedImage],
+        pull: Callable[[], Awaitable[object]],
+        status: PullStatus,
     ) -> str:
         """Have the image here; return what has gone wrong on the way. Raises SwarmError."""
         digest, is_of_cluster = told().id, told().is_of_cluster
@@ -59,7 +67,7 @@ class Fetcher:
 
         sources = [Source(each, self._certificates, asking) for each in told().sources]
         attempt = _Attempt(
-            self._runtime, pb.BeginImageRequest(reference=reference, is_of_cluster=is_of_cluster), digest
+            self._runtime, pb.BeginImageRequest(reference=reference, is_of_cluster=is_of_cluster), digest, status
         )
         known = {source: said for source in sources if (said := self._wrong.get((digest, source.node_id)))}
         try:
@@ -102,11 +110,17 @@ class _Attempt:
     """To have one image from other nodes. What this node's own runtime fails at is raised: no source would help."""
 
     def __init__(
-        self, runtime: "layers_pb2_grpc.LayerExchangeAsyncStub", request: pb.BeginImageRequest, digest: str
+        self,
+        runtime: "layers_pb2_grpc.LayerExchangeAsyncStub",
+        request: pb.BeginImageRequest,
+        digest: str,
+        status: PullStatus,
     ) -> None:
         self._runtime = runtime
         self._request = request
         self._digest = digest
+        self._status = status
+        self._totals = PullTotals(())
         self._sources: list[Source] = []
         self._is_patient = False
         self.failures: dict[Source, SwarmError] = {}
@@ -118,6 +132,7 @@ class _Attempt:
         with suppress(NotFound):
             return await self._receive(await self._runtime.GetDocuments(pb.AskForImage(digest=self._digest)))
         for source in list(sources):
+            self._status.restart(f"waiting for node {source.name}")
             try:
                 documents = await source.documents(seconds=speed.STALLED_SECONDS)
             except SwarmError as error:
@@ -137,6 +152,8 @@ class _Attempt:
         failure: BaseException | None = None
         try:
             async for step in call:
+                if step.missing:
+                    self._totals = _initial_totals(documents, step.missing)
                 try:
                     await in_own_task(partial(self._layers, step.missing), name="layers")
                 except* (SwarmError, _NoSource) as failures:
@@ -163,6 +180,7 @@ class _Attempt:
                     break
                 failure = await self._layer_from(source, layer, has_come)
                 if failure is None:
+                    self._report(source, layer, "Pull complete")
                     has_come.set()
                     return
                 if isinstance(failure, NotFound | FailedPrecondition):
@@ -187,9 +205,13 @@ class _Attempt:
             nonlocal failure
             yield pb.LayerPiece(digest=self._digest, position=layer.position)
             coming = source.layer(layer.diff_id, is_patient=self._is_patient, is_whole_elsewhere=is_whole_elsewhere)
+            received = 0
+            self._report(source, layer, "Downloading")
             try:
                 async with aclosing(coming):
                     async for piece in coming:
+                        received += len(piece.data)
+                        self._report(source, layer, "Extracting" if piece.is_last else "Downloading", received)
                         if piece.is_last:
                             has_come.set()
                         yield piece
@@ -204,6 +226,10 @@ class _Attempt:
             return failure or error
         return None
 
+    def _report(self, source: Source, layer: pb.MissingLayer, status: str, received: int = 0) -> None:
+        progress = PullProgress(status=status, layer=str(layer.position), current_bytes=received)
+        self._status.update(self._totals.with_totals(layer.position, progress), peer=source.name)
+
     def _is_wrong(self, source: Source, error: SwarmError) -> bool:
         if isinstance(error, WrongDigest):
             self.wrong.add(source)
@@ -212,6 +238,15 @@ class _Attempt:
     def _drop(self, source: Source, error: SwarmError) -> None:
         self.failures[source] = error
         self._sources = [each for each in self._sources if each is not source]
+
+
+def _initial_totals(documents: pb.ImageDocuments, missing: Iterable[pb.MissingLayer]) -> PullTotals:
+    """Return the totals before a transfer. The runtime has checked the manifest by then; sizes are optional in it."""
+    sizes = [layer.get("size") for layer in json.loads(documents.manifest)["layers"]]
+    totals = PullTotals([size if isinstance(size, int) else 0 for size in sizes])
+    for position in set(range(len(sizes))) - {layer.position for layer in missing}:
+        totals.mark_received(position)
+    return totals
 
 
 def _told(source: Source, why: SwarmError) -> str:

@@ -14,6 +14,7 @@ from pyswarm.proto.node_record import NodeRecord
 from pyswarm.proto.paths import LAYERS_PORT, NodePaths
 from pyswarm.proto.rpc.client import ManagerPool
 from pyswarm.proto.v1 import layers_pb2 as pb
+from pyswarm.worker.layers.pull_status import PullStatus
 from pyswarm.worker.layers.told import ToldImages
 
 if TYPE_CHECKING:
@@ -51,10 +52,10 @@ class LayersPart:
 
         return Fetcher(self._runtime, self._paths.certificates)
 
-    async def bring(self, reference: str, pull: Callable[[], Awaitable[object]]) -> str:
+    async def bring(self, reference: str, pull: Callable[[], Awaitable[object]], status: PullStatus) -> str:
         """Have an image here, from other nodes or by `pull`. Return what people should know of its way, if anything.
 
-        Raises SwarmError.
+        Progress of a transfer from other nodes goes to `status`. Raises SwarmError.
         """
         digest = reference.partition("@")[2]
         told = self.told.images.get(digest)
@@ -66,7 +67,7 @@ class LayersPart:
             if not told.sources and not told.is_of_cluster:
                 await pull()
                 return ""
-            return await self._fetcher.fetch(reference, lambda: self._latest(told), pull)
+            return await self._fetcher.fetch(reference, lambda: self._latest(told), pull, status)
         finally:
             self.told.awaited.discard(digest)
 

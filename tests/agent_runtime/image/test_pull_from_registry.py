@@ -128,7 +128,8 @@ async def test_pulls_at_the_same_time_bring_the_layers_once(registry: LocalRegis
 
     await asyncio.gather(*(store.pull(f"{registry.host}/shared:{tag}", steps.append) for tag in (1, 1, 2, 1, 2)))
 
-    assert len([step for step in steps if step.status == "Pull complete"]) == 2
+    # A pull that is queued behind another of the same tag gets that one's messages: the same objects.
+    assert len({id(step) for step in steps if step.status == "Pull complete"}) == 2
 
 
 async def test_an_image_may_have_the_same_layer_many_times(registry: LocalRegistry, store: ImageStore) -> None:

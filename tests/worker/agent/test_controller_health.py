@@ -45,7 +45,7 @@ async def test_a_task_gets_connections_and_runs_only_once_it_is_healthy(driven: 
 
 
 async def test_a_task_that_starts_says_what_its_check_complains_of(driven: Driven):
-    with_spec(driven, healthcheck=replace(OFTEN, interval_seconds=60, retries=3))
+    with_spec(driven, healthcheck=replace(OFTEN, retries=100_000))
     driven.runtime.exec_answer = ILL
     driven.start()
     complaint = "its health check fails: no answer"

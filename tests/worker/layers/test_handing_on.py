@@ -2,6 +2,7 @@
 
 import asyncio
 import os
+import re
 import shutil
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AsyncExitStack
@@ -24,6 +25,7 @@ from pyswarm.proto.paths import NodePaths
 from pyswarm.proto.v1 import layers_pb2 as pb
 from pyswarm.worker.layers import door, speed
 from pyswarm.worker.layers.part import OutOfReach
+from pyswarm.worker.layers.pull_status import PullStatus
 from pyswarm.worker.layers.source import Source
 
 pytestmark = pytest.mark.kernel
@@ -285,3 +287,11 @@ async def test_the_door_wants_the_callers_own_ticket_and_is_the_node_that_was_na
         await anext(own.layer(digest_of(BASE), is_patient=True, is_whole_elsewhere=nowhere_else))
     for source in (borrowed, own, mistaken):
         await source.close()
+
+
+async def test_a_transfer_from_a_node_reports_its_bytes_and_its_source(node: Nodes, registry: FaultyRegistry):
+    keeper, reader = await node("keeper", has_it=True), await node("reader")
+    reference = f"{registry.reference}@{IMAGE.digest}"
+    status = PullStatus(reference)
+    await reader.fetch(assigned(MAKER, reader.name, reference, [keeper.as_source]), status)
+    assert re.fullmatch(rf"pulling {registry.reference}: (2\d\d) of \1 kB from keeper", status.reason())

@@ -1,0 +1,101 @@
+"""What a task is waiting for, as text (pure). Shared by agents, `service ps`, `why` and the progress output.
+
+An agent puts the reason into the task's status message, after the phase: `preparing: pulling web:1: 120 of 260 MB`. It
+is not an error and needs no stored field, so managers of every version pass it on. What a task waits for on the
+managers' side is derived from the stored task and service.
+"""
+
+import re
+from collections.abc import Sequence
+from datetime import UTC, datetime
+from typing import Final
+
+from pyswarm.proto.model.objects import Service, Task
+from pyswarm.proto.model.spec import UpdateConfig
+from pyswarm.proto.model.states import TaskState, UpdateState
+
+PHASES: Final = {TaskState.PREPARING: "preparing", TaskState.STARTING: "starting", TaskState.RUNNING: "stopping"}
+"""The word before the reason, by the state in which an agent reports a wait."""
+
+DETAIL: Final = "; last output: "
+"""What follows this in a reason is for diagnosis only: it would look like an alarm in a table or a progress bar."""
+
+UNPACK_SECONDS_MAX: Final = 300.0
+"""Unpacking reports no bytes, so it counts as progress for this long whatever the progress deadline is."""
+
+_MISSED_REPORTS_MAX: Final = 3
+_UNITS: Final = {"MB": 1_000_000, "kB": 1000}
+_PULLING: Final = re.compile(r"preparing: pulling \S+: (\d+) of \d+ (MB|kB)")
+_UNPACKING: Final = "preparing: unpacking "
+
+
+def wait_reason(task: Task, *, with_detail: bool = False) -> str:
+    """Return what a task is waiting for; "" if for nothing, or if its error already says so."""
+    status = task.status
+    if task.state.is_terminal or status.err:
+        return ""
+    phase, _, reason = status.message.partition(": ")
+    if reason and phase == PHASES.get(task.state):
+        return reason if with_detail else reason.partition(DETAIL)[0]
+    if not task.is_wanted:
+        return "waiting for its node to stop it" if task.state >= TaskState.ASSIGNED else ""
+    if task.state is TaskState.RUNNING:
+        return status.message if status.is_shut and phase == "not ready" else ""
+    if task.state is TaskState.ASSIGNED:
+        return "waiting for its node to accept it"
+    if task.state is TaskState.READY and task.desired_state is TaskState.READY:
+        if task.start_after > status.timestamp:
+            return f"waiting for the restart delay, until {datetime.fromtimestamp(task.start_after, UTC):%H:%M:%S} UTC"
+        return "waiting for the previous task to stop"
+    return status.message if task.state < TaskState.ASSIGNED else ""
+
+
+def update_wait_reason(service: Service, tasks: Sequence[Task]) -> str:
+    """Return what a rolling update is waiting for while all of its new tasks run; "" at any other time."""
+    if service.update_status.state not in (UpdateState.UPDATING, UpdateState.ROLLBACK_STARTED):
+        return ""
+    config = current_update_config(service)
+    live = [task for task in tasks if task.is_live]
+    new = [task for task in live if task.spec_version == service.spec_version]
+    if not new or any(task.state is not TaskState.RUNNING for task in new):
+        return ""
+    monitoring = f"monitoring the new tasks for {config.monitor_seconds:g} s"
+    if len(new) == len(live):
+        return monitoring
+    reasons = [f"waiting {config.delay_seconds:g} s between batches (update delay)"] if config.delay_seconds else []
+    return "; ".join([*reasons, f"{monitoring} after each canary step"] if config.canary else reasons)
+
+
+def current_update_config(service: Service) -> UpdateConfig:
+    """Return the rollback settings during a rollback, otherwise the update settings."""
+    rolls_back = service.update_status.state in (UpdateState.ROLLBACK_STARTED, UpdateState.ROLLBACK_PAUSED)
+    return service.spec.rollback_config if rolls_back else service.spec.update_config
+
+
+def pulling_reason(image: str, current_bytes: int, total_bytes: int) -> str:
+    """Return `pulling IMAGE: 120 of 260 MB`. The coarse unit means that a trickle of bytes is not progress."""
+    unit = "MB" if total_bytes >= 10 * _UNITS["MB"] else "kB"
+    return f"pulling {image}: {current_bytes // _UNITS[unit]} of {max(1, total_bytes // _UNITS[unit])} {unit}"
+
+
+def pulled_bytes(message: str) -> int:
+    """Return how many bytes of its image a task has according to its status message; 0 if that does not say."""
+    match = _PULLING.match(message)
+    return int(match[1]) * _UNITS[match[2]] if match else 0
+
+
+def is_transferring(message: str) -> bool:
+    """Whether a status message is of a kind that changes only when more of the image has arrived."""
+    return pulled_bytes(message) > 0 or message.startswith(_UNPACKING)
+
+
+def report_interval_seconds(waited_seconds: float) -> float:
+    """Return the minimum time between two reports on one wait. Each is a Raft write, so they become rarer."""
+    return min(10.0, max(2.0, waited_seconds / 10))
+
+
+def stall_limit_seconds(message: str, deadline_seconds: float, *, waited_seconds: float) -> float:
+    """Return how long a transfer's message may stay the same: the progress deadline, unless reports are rarer."""
+    if message.startswith(_UNPACKING):
+        return max(deadline_seconds, UNPACK_SECONDS_MAX)
+    return max(deadline_seconds, _MISSED_REPORTS_MAX * report_interval_seconds(waited_seconds))
