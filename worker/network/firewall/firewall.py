@@ -68,6 +68,10 @@ class Firewall:
         self._converge_table()
         self._converge_tc_filter()
 
+    def invalidate(self) -> None:
+        """Make the next `converge` rewrite the table."""
+        self._members = None
+
     def protect(self, *, gateways: Collection[str], bound_ports: Collection[BoundPort]) -> None:
         """Set the gateways of this node's user-defined networks, and the ports that are published on one address."""
         self._gateways, self._bound_ports = frozenset(gateways), frozenset(bound_ports)
