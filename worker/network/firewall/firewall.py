@@ -59,6 +59,8 @@ class Firewall:
             no_transit = frozenset()
         policy = Policy(subnets, self._mark, self._settings.allow_direct_routing, no_transit)
         if policy != self._policy:
+            blocked = sorted(family.word for family in no_transit)
+            log.info("firewall policy", allow_direct_routing=policy.allow_direct_routing, transit_blocked=blocked)
             self._policy, self._members = policy, None
         if (generation := self._filter.generation()) != self._generation:
             if not self._census.holds():

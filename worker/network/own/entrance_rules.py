@@ -11,6 +11,7 @@ from typing import NamedTuple
 from pyswarm.worker.network.firewall.rules import BoundPort
 from pyswarm.worker.network.machine.ipam import address6_of
 from pyswarm.worker.network.machine.plan import FAMILIES, IPV4, IPV6, Family
+from pyswarm.worker.network.machine.ports import Opened, Port, Target
 from pyswarm.worker.network.own.presence import Presence
 from pyswarm.worker.network.scripts import Table, elements
 
@@ -35,6 +36,7 @@ class Entrances(NamedTuple):
     gateways: frozenset[tuple[str, int]] = frozenset()
     udp_ports: frozenset[tuple[Family, int]] = frozenset()
     bound_ports: frozenset[BoundPort] = frozenset()
+    opened: Opened = frozenset()
 
 
 def table_of(family: Family) -> Table:
@@ -46,9 +48,12 @@ TABLES = tuple(map(table_of, FAMILIES))
 
 def entrances_of(presence: Presence) -> Entrances:
     entries, udp_ports, bound_ports = set[Entry](), set[tuple[Family, int]](), set[BoundPort]()
+    opened = set[tuple[Port, Target]]()
     for port in presence.open_ports:
         family = IPV6 if ":" in port.host_address else IPV4
-        target = f"{presence.address if family == IPV4 else address6_of(presence.address)} . {port.target_port}"
+        address = presence.address if family == IPV4 else address6_of(presence.address)
+        opened.add((Port(family, port.protocol, port.host_port), Target(address, port.target_port)))
+        target = f"{address} . {port.target_port}"
         key = f"{port.protocol} . {port.host_port}"
         if port.host_address in ANYWHERE:
             entries.add(Entry(family, "anywhere", key, target))
@@ -61,7 +66,7 @@ def entrances_of(presence: Presence) -> Entrances:
     seats = [seat for seat in presence.seats if seat.is_of_node]
     entries.update(Entry(IPV4, "containers", seat.address, presence.address) for seat in seats)
     gateways = frozenset((seat.network.gateway, IPv4Network(seat.network.subnet).prefixlen) for seat in seats)
-    return Entrances(frozenset(entries), gateways, frozenset(udp_ports), frozenset(bound_ports))
+    return Entrances(frozenset(entries), gateways, frozenset(udp_ports), frozenset(bound_ports), frozenset(opened))
 
 
 def change(*, gone: Iterable[Entry], come: Iterable[Entry]) -> str:

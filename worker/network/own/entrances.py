@@ -70,6 +70,8 @@ class OwnEntrances:
         is_own = cache(listeners.is_own)
         turned = [Port(family, "udp", number) for family, number in had.udp_ports ^ wanted.udp_ports]
         self._tracked.forget(turned, lambda _, conversation: is_own(conversation.address))
+        # A tracked connection would lead to the next container at that address, whether it publishes the port or not.
+        self._tracked.forget_connections_to(had.opened - wanted.opened)
 
     def look(self, *, have_rules_changed: bool) -> None:
         """Restore what others have removed."""

@@ -1,13 +1,16 @@
 """A neighbour that routes through a node reaches published ports and nothing else."""
 
 import socket
+from contextlib import closing
+from pathlib import Path
 
 import pytest
 from lib.firewall_probes import answers_ping, datagram_arrives, is_closed, is_open
 from lib.mesh_machines import CLIENT, Machines, ask, ip_batch, set_switch, socket_in
-from lib.routed_node import LAN, LAN6, NODE, NODE6, NODE_PRIVATE, RoutedNode, published
+from lib.routed_node import LAN, LAN6, NODE, NODE6, NODE_PRIVATE, RoutedNode, container_id, published
 
 from pyswarm.proto.model.network_views import Share
+from pyswarm.worker.network.conntrack import Conntrack
 from pyswarm.worker.network.machine.ipam import SUBNET6
 from pyswarm.worker.network.machine.joining import Joining
 from pyswarm.worker.network.machine.plan import IPV4
@@ -140,6 +143,21 @@ def test_a_neighbour_cannot_use_a_container_address_as_its_source(node: RoutedNo
     node.run(scenario)
 
 
+def test_an_old_connection_does_not_lead_to_the_next_container_at_that_address(node: RoutedNode):
+    async def scenario() -> None:
+        async with node.worker() as own:
+            old = await node.start("old", ports=published(8080))
+            with socket_in(old, "::", port=80) as server, socket_in(node.lan, NODE, port=4000) as client:
+                server.listen()
+                client.connect((NODE, 8080))
+                await own.leave(container_id("old"))
+                await node.start("new")
+                with closing(Conntrack()) as conntrack:
+                    assert not conntrack.conversations(8080, protocol="tcp")
+
+    node.run(scenario)
+
+
 def test_allow_direct_routing_opens_all_but_internal_networks_and_follows_the_setting(node: RoutedNode):
     async def scenario() -> None:
         async with node.worker(allow_direct_routing=True):
@@ -158,17 +176,17 @@ def test_allow_direct_routing_opens_all_but_internal_networks_and_follows_the_se
     node.run(scenario)
 
 
-def test_the_addresses_of_the_routing_mesh_lead_nowhere(tmp_path):
+def test_the_addresses_of_the_routing_mesh_lead_nowhere(tmp_path: Path):
     machines = Machines(tmp_path, [1500, 1500])
     try:
         entry, holder = machines.nodes
         task = holder.run_task("web", [("tcp", 8080, 80), ("udp", 8080, 80)])
         machines.tell_whole(*(Share(protocol, 8080, holder.number, 1) for protocol in ("tcp", "udp")))
         assert ask(machines.client, entry.address, 8080) == ("web", CLIENT)
+        task.end()  # the probes listen on its port
         for node in machines.nodes:
             ip_batch(machines.client, f"route replace 240.0.0.0/4 via {node.address}")
             assert not answers_ping(machines.client, way(IPV4, entry=node.number, node=node.number), expect=False)
-            task.end()
             assert is_closed(machines.client, way(IPV4, entry=1, node=2), 8080, task.namespace, 80)
     finally:
         machines.end()
