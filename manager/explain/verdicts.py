@@ -104,7 +104,6 @@ def verdicts_on(info: NodeInfo, revision: Revision, company: Company | None) -> 
         Verdict(NAMES[reason], "" if admits(info, revision) else _detail(reason, info, revision))
         for reason, admits in ALL
         if reason != NETWORKS[0] or revision.task_template.networks
-        if reason != CONDITIONS[0] or info.node.status.conditions
         if reason != POWERS[0] or powers_of(revision.task_template.container_spec)
     ]
     is_apart = company is not None and not company.admits(info)

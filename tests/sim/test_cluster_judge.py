@@ -7,12 +7,14 @@ import pytest
 from lib.builders import a_node, a_revision, a_service, a_task
 from lib.cluster_sim.agent import Held
 from lib.cluster_sim.judge import InvariantBroken, Judge
+from lib.node_conditions import with_conditions
 from msgspec.structs import replace
 
 from pyswarm.manager.dispatcher.assignments import Assigned
 from pyswarm.manager.store.changes import Change, Create, Update
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.store import Commit
+from pyswarm.proto.model.conditions import DISK_FULL
 from pyswarm.proto.model.objects import JobStatus, Move, Node, Service, Task, UpdateStatus
 from pyswarm.proto.model.spec import CronSchedule, Dependency, ReplicatedJob, UpdateConfig
 from pyswarm.proto.model.states import (
@@ -68,6 +70,14 @@ def started(service: Service, tasks: Sequence[Task], *objects: Node) -> None:
 def test_a_task_that_goes_back(old: Task, new: Task) -> None:
     with pytest.raises(InvariantBroken, match="went back"):
         judged(Snapshot.of(old, version=1), Update(new))
+
+
+def test_a_task_that_is_placed_on_a_broken_node_although_another_is_healthy() -> None:
+    service, full = a_service("web"), with_conditions(a_node("n1"), DISK_FULL)
+    placed(service, full)
+    task = a_task("new", service=service, node="n1", state=TaskState.ASSIGNED, version=0)
+    with pytest.raises(InvariantBroken, match="has a condition"):
+        judged(Snapshot.of(full, a_node("n2"), service, a_revision(service), version=1), Create(task))
 
 
 def test_a_node_that_is_declared_down_for_nothing() -> None:

@@ -1,7 +1,8 @@
 """A simulated node: an agent that speaks to the dispatcher as the real one does, and containers that outlive it.
 
 It can lose power (containers die), be frozen (containers go on, the agent does nothing) and be cut off (what it says
-and hears waits or is lost). Everything it does takes a while, drawn from the seed.
+and hears waits or is lost). Its disk can be full (it rejects tasks) and its runtime can hang (tasks make no progress);
+it reports both as conditions. Everything it does takes a while, drawn from the seed.
 """
 
 import asyncio
@@ -19,6 +20,7 @@ from pyswarm.manager.dispatcher.serving.assigner import Assigner
 from pyswarm.manager.dispatcher.serving.hub import DispatcherEdge
 from pyswarm.manager.dispatcher.serving.node_watch import SessionEnd
 from pyswarm.proto.errors import SwarmError, Unavailable
+from pyswarm.proto.model.conditions import DAEMON_UNRESPONSIVE, DISK_FULL, NodeCondition
 from pyswarm.proto.model.objects import TaskStatus
 from pyswarm.proto.model.states import TaskState
 from pyswarm.worker.network.views import Views, after
@@ -53,7 +55,12 @@ class Held:
     status: TaskState = TaskState.ASSIGNED
     is_running: bool = False
     is_forgotten: bool = False
+    node_condition: str = ""
     changed: asyncio.Event = field(default_factory=asyncio.Event)
+
+    @property
+    def report(self) -> TaskStatus:
+        return TaskStatus(self.status, node_condition=self.node_condition)
 
     @property
     def must_stop(self) -> bool:
@@ -77,6 +84,12 @@ class SimAgent:
         self.views = Views()
         self.outages: list[tuple[float, float | None]] = []
         """From when until when it could not be heard."""
+        self.fault = ""
+        """The type of the condition that the node has."""
+        self.conditions: tuple[NodeCondition, ...] = ()
+        """What its probes have found so far."""
+        self._runtime_responds = asyncio.Event()
+        self._runtime_responds.set()
         self._rng = rng
         self._edge = edge
         self._started = started
@@ -89,7 +102,7 @@ class SimAgent:
         self._is_connected.set()
         self._life: asyncio.Task[None] | None = None
         self._drivers: dict[str, asyncio.Task[None]] = {}
-        self._reports: dict[str, TaskState] = {}
+        self._reports: dict[str, TaskStatus] = {}
         self._reported = asyncio.Event()
 
     # -- faults
@@ -131,8 +144,15 @@ class SimAgent:
         self._begin_outage()
         self._is_connected.clear()
 
+    def impair(self, condition_type: str) -> None:
+        self.fault = condition_type
+        if condition_type == DAEMON_UNRESPONSIVE:
+            self._runtime_responds.clear()
+
     def recover(self) -> None:
-        """Thaw, reconnect and boot."""
+        """Thaw, repair, reconnect and boot."""
+        self.fault, self.conditions = "", ()
+        self._runtime_responds.set()
         self._goes_on.set()
         self._is_connected.set()
         self.boot()
@@ -186,8 +206,8 @@ class SimAgent:
         edge = await self._way()
         # It comes back from each loss of power with another address, which may have been another node's.
         description = replace(self.node.description, data_path=a_data_path(int(self.node_id[1:]) + self._boots))
-        session_id, end = await edge.nodes.register(self.node_id, description, "")
-        self._reports |= {id: held.status for id, held in self.tasks.items() if held.status > TaskState.ASSIGNED}
+        session_id, end = await edge.nodes.register(self.node_id, description, "", conditions=self.conditions)
+        self._reports |= {id: held.report for id, held in self.tasks.items() if held.status > TaskState.ASSIGNED}
         self._reported.set()
         async with asyncio.TaskGroup() as group:
             group.create_task(self._heartbeats(edge, session_id))
@@ -203,6 +223,7 @@ class SimAgent:
             await asyncio.sleep(edge.nodes.period_seconds)
             await self._same(edge)
             edge.nodes.beat(self.node_id, session_id)
+            edge.nodes.node_writer.report_conditions(self.node_id, self.conditions)
 
     async def _assignments(self, edge: DispatcherEdge, session_id: str, end: SessionEnd) -> None:
         assigner = Assigner(edge, self.node_id, session_id, ALL_KINDS)
@@ -236,9 +257,7 @@ class SimAgent:
             try:
                 await self._same(edge)
                 edge.nodes.check(self.node_id, session_id)
-                await edge.reports.write(
-                    [Report(self.node_id, id, TaskStatus(state=s)) for id, s in sorted(taken.items())]
-                )
+                await edge.reports.write([Report(self.node_id, id, status) for id, status in sorted(taken.items())])
             except SwarmError:
                 self._reports = taken | self._reports
                 raise
@@ -280,6 +299,9 @@ class SimAgent:
         await self._work()
         if held.must_stop:
             return TaskState.SHUTDOWN
+        if self.fault == DISK_FULL:
+            held.node_condition = DISK_FULL
+            return TaskState.REJECTED
         self._report(task_id, held, TaskState.READY)
         await _until(held, lambda: held.must_stop or held.assigned.task.desired_state >= TaskState.RUNNING)
         await self._work()
@@ -317,11 +339,12 @@ class SimAgent:
 
     async def _work(self) -> None:
         await asyncio.sleep(self._rng.uniform(*STEP_SECONDS))
+        await self._runtime_responds.wait()
         await self._goes_on.wait()
 
     def _report(self, task_id: str, held: Held, state: TaskState) -> None:
         held.status = state
-        self._reports[task_id] = state
+        self._reports[task_id] = held.report
         self._reported.set()
 
 

@@ -8,6 +8,7 @@ from pyswarm.manager.orchestrator.slots import slot_key, slots_of
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.store import Commit
 from pyswarm.manager.tasks.placement import is_lost, satisfies
+from pyswarm.proto.model.conditions import Severity
 from pyswarm.proto.model.objects import Node, Service, Task
 from pyswarm.proto.model.states import Availability, Concurrency, NodeState, TaskState, UpdateOrder, UpdateState
 from pyswarm.proto.silence import BLIP_SECONDS
@@ -85,8 +86,8 @@ class Judge:
         slots = slots_of(service, seen.tasks_of_service(service.id))
         fresh = [t for slot in slots.values() for t in slot.tasks if t.spec_version == service.spec_version]
         known = {slot_key(service, t) for t in fresh if _was_watched(t, config.monitor_seconds, now)}
-        # A slot that lost its new task with its node is none that was taken.
-        taken = {slot_key(service, t) for t in fresh if t.is_live} | known
+        # A slot that lost its new task with its node, or waits for its node to recover, is none that was taken.
+        taken = {slot_key(service, t) for t in fresh if t.is_live and not t.status.node_condition} | known
         for step in map(int, config.canary):
             if len(taken) > step > len(known):
                 raise InvariantBroken(f"{service.spec.name} goes on to {taken}, and {known} are all that is known well")
@@ -106,6 +107,10 @@ class Judge:
         is_open = node.status.state is NodeState.READY and node.spec.availability is Availability.ACTIVE
         if not is_open and is_old:
             raise InvariantBroken(f"task {task.id} was placed on {node.id}, which takes none")
+        if _is_broken(node, now) and any(
+            _is_healthy(n, now) and satisfies(n, placement.constraints) for n in seen.nodes()
+        ):
+            raise InvariantBroken(f"task {task.id} was placed on {node.id}, which has a condition")
         here = [t for t in seen.tasks_of_node(node.id) if TaskState.ASSIGNED <= t.state <= TaskState.RUNNING]
         reserved = [r.task_template.resources.reservations for t in here if (r := seen.revision_of(t)) is not None]
         if sum(r.nano_cpus for r in reserved) > node.description.resources.nano_cpus:
@@ -175,6 +180,15 @@ def _was_watched(task: Task, monitor_seconds: float, now: float) -> bool:
     if task.state is TaskState.RUNNING:
         return task.status.timestamp + monitor_seconds <= now
     return task.state.is_terminal
+
+
+def _is_broken(node: Node, now: float) -> bool:
+    return any(c.severity >= Severity.BROKEN and c.since < now - OVERTAKEN_SECONDS for c in node.status.conditions)
+
+
+def _is_healthy(node: Node, now: float) -> bool:
+    is_open = node.status.state is NodeState.READY and node.spec.availability is Availability.ACTIVE
+    return is_open and not node.status.conditions and node.updated_at < now - OVERTAKEN_SECONDS
 
 
 def _is_drained(node: Node | None, now: float) -> bool:

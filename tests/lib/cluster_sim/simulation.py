@@ -37,6 +37,7 @@ from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import Writer
 from pyswarm.proto.entropy import SeededEntropy
 from pyswarm.proto.errors import SwarmError
+from pyswarm.proto.model.conditions import DAEMON_UNRESPONSIVE, DISK_FULL, MEMORY_PRESSURE, NodeCondition
 from pyswarm.proto.model.networks import NetworkSpec, Subnet
 from pyswarm.proto.model.spec import (
     CronSchedule,
@@ -364,6 +365,7 @@ class Simulation:
                 ("update", self._change),
                 ("drain", self._drain),
                 ("crash", self._crash),
+                ("condition", self._condition),
             ]
         )
         self.report.faults[name] += 1
@@ -405,6 +407,15 @@ class Simulation:
             if agent is not None:
                 self.rng.choice([agent.freeze, agent.cut_off])()
                 await asyncio.sleep(self.rng.uniform(5.0, 20.0))
+
+    async def _condition(self) -> None:
+        type = self.rng.choice([DISK_FULL, DAEMON_UNRESPONSIVE, MEMORY_PRESSURE])
+        with self._faulty_node(type) as agent:
+            if agent is not None:
+                agent.impair(type)
+                await asyncio.sleep(self.rng.uniform(0.0, 8.0))
+                agent.conditions = (NodeCondition(type),)
+                await asyncio.sleep(self.rng.uniform(5.0, 30.0))
 
     async def _leader_change(self) -> None:
         if self._leading is None:

@@ -99,3 +99,12 @@ def test_the_cause_is_stored_from_format_3_on_for_tasks_that_never_ran(
     report = Report("n1", "t1", TaskStatus(TaskState.FAILED, node_condition=DISK_FULL))
     (change,) = fold(snapshot, [report], now=2.0).changes
     assert change.object.status.node_condition == stored  # type: ignore[union-attr]
+
+
+def test_every_group_of_nodes_has_the_same_filters_because_clients_show_them_as_columns() -> None:
+    world = GrayWorld(2)
+    world.set_conditions("n1", DISK_FULL)
+    service = world.create(a_service_spec("web"))
+    healthy, full = explain_service(world.seen, service, ()).groups
+    assert [verdict.filter for verdict in healthy.verdicts] == [verdict.filter for verdict in full.verdicts]
+    assert [verdict.refusal for verdict in full.verdicts if verdict.refusal] == [DISK_FULL]
