@@ -7,7 +7,8 @@ from collections.abc import Iterable
 from itertools import islice
 
 from pyswarm.manager.explain.verdicts import NodeGroup, node_groups, node_name, remedies
-from pyswarm.manager.scheduler.home import Home, awaited_home
+from pyswarm.manager.scheduler.home import Home, awaited_homes_of
+from pyswarm.manager.scheduler.volume_locations import VolumeLocations, reattach_command
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import Revision, Task
 
@@ -17,8 +18,8 @@ TASKS_MAX = 20
 
 def awaited_homes(seen: Snapshot, tasks: Iterable[Task]) -> tuple[Home, ...]:
     """Return the nodes that `tasks` wait for because their data is there."""
-    asked = islice(tasks, TASKS_MAX)
-    found = {home.node_id: home for task in asked if (home := awaited_home(seen, task)) is not None}
+    asked, locations = islice(tasks, TASKS_MAX), VolumeLocations(seen)
+    found = {home.node_id: home for task in asked for home in awaited_homes_of(seen, task, locations)}
     return tuple(found[id] for id in sorted(found))
 
 
@@ -34,7 +35,7 @@ def data_remedies(seen: Snapshot, revision: Revision, homes: Iterable[Home]) -> 
     service = revision.service_name
     found = [
         f"If node {home.name or home.node_id} has joined again, or its volumes were copied, say where they are: "
-        f"`pyswarm service update --volume-policy empty --constraint-add node.hostname==NODE {service}`."
+        f"`{reattach_command(home.node_id, 'NODE')}`."
         for home in homes
         if seen.node(home.node_id) is None
     ]

@@ -28,6 +28,7 @@ from pyswarm.manager.scheduler.filters import (
 )
 from pyswarm.manager.scheduler.node_info import NodeInfo, host_ports
 from pyswarm.manager.scheduler.nodes import NodeTable
+from pyswarm.manager.scheduler.writers import exclusive_mount_remedy
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.tasks.carrying import NO_ENCRYPTION, TOO_OLD
 from pyswarm.manager.tasks.placement import is_lost, matches
@@ -50,6 +51,8 @@ NAMES: Mapping[str, str] = {
     AFFINITY: "affinity",
 }
 """What the filters are called, in the order in which they are asked."""
+
+EXCLUSIVE_MOUNT = "exclusive mount"
 
 
 class Verdict(Struct, frozen=True):
@@ -106,7 +109,9 @@ def verdicts_on(info: NodeInfo, revision: Revision, company: Company | None) -> 
         if reason != NETWORKS[0] or revision.task_template.networks
         if reason != POWERS[0] or powers_of(revision.task_template.container_spec)
     ]
-    is_apart = company is not None and not company.admits(info)
+    is_apart = company is not None and not company.meets_affinities(info)
+    if company is not None and company.exclusive is not None:
+        found.append(Verdict(EXCLUSIVE_MOUNT, company.mount_refusal(info)))
     affinities = ", ".join(revision.task_template.placement.affinities) or "others want to be apart from it"
     return (*found, Verdict(NAMES[AFFINITY], affinities if is_apart else ""))
 
@@ -165,6 +170,8 @@ def _remedy(verdict: Verdict, revision: Revision, node: Node) -> str:
         return remedy_for(powers_of(revision.task_template.container_spec), node.description, name)
     if verdict.filter == NAMES[CONDITIONS[0]]:
         return next(condition_remedy(node, each) for each in node.status.conditions if each.type == verdict.refusal)
+    if verdict.filter == EXCLUSIVE_MOUNT:
+        return exclusive_mount_remedy(verdict.refusal, name)
     if verdict.filter == NAMES[HOST_PORT[0]]:
         return f"Publish another port, or free it on {name}: {verdict.refusal}."
     if verdict.filter == NAMES[MAX_REPLICAS[0]]:

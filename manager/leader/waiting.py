@@ -58,12 +58,14 @@ class Waiting:
         """Whether there is nothing to decide on at the moment."""
         is_room_elsewhere = self._lines and (self._emptier or self._are_nodes_other)
         may_have_company = self._may_have_company and self._companions
-        return not (self.fresh or is_room_elsewhere or may_have_company or self.table.addresses.has_news)
+        has_news = self.table.addresses.has_news or self.table.writers.has_woken
+        return not (self.fresh or is_room_elsewhere or may_have_company or has_news)
 
     def take(self, most: int, seen: Snapshot) -> list[Task]:
         """Return at most so many of the tasks to decide on, those that have waited longest first."""
         self._try_lines(seen)
         self.fresh.update(dict.fromkeys(self.table.addresses.next_in_line(seen)))
+        self.fresh.update(self.table.writers.take_woken())
         ids = list(islice(self.fresh, most))
         for id in ids:
             del self.fresh[id]
@@ -163,7 +165,7 @@ class Waiting:
         revision = seen.revision_of(task)
         if revision is None:
             return task.revision_id
-        has_data = keeps_data(revision.task_template)
+        has_data = keeps_data(revision.task_template) or self.table.writers.is_waiting(task.id)
         # Each slot waits for the node that has its own data.
         own = (task.revision_id, task.slot) if has_data else task.revision_id
         if revision.task_template.placement.affinities:

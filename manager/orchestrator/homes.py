@@ -17,6 +17,9 @@ from pyswarm.proto.model.objects import Service, VolumeHome
 REMOVED_MAX = 1_000
 """Slots of removed services whose data is remembered, the last ones: some clusters make new services by the hour."""
 
+FORMER_VOLUMES_MAX = 16
+"""Volumes that a slot no longer mounts and that are still remembered, the most recent ones."""
+
 
 def forget_homes(seen: Snapshot, going: Iterable[Service]) -> tuple[Change, ...]:
     """Return what is to be forgotten when these services are removed, so that the store does not grow for ever."""
@@ -49,7 +52,9 @@ def remember_homes(seen: Snapshot, service: Service) -> tuple[Change, ...]:
             continue  # nothing new is found out about a node that is gone
         name = node.spec.name or node.description.hostname
         home = known if known is not None else VolumeHome(id=home_id(service.spec.name, slot))
-        found = replace(home, node_id=node.id, hostname=name, volumes=tuple(sorted(volumes)))
+        # Volumes that the slot no longer mounts are still on its node, for a rollback or for another service.
+        former = [each for each in home.volumes if each not in volumes] if home.node_id == node.id else []
+        found = replace(home, node_id=node.id, hostname=name, volumes=(*sorted(volumes), *former[:FORMER_VOLUMES_MAX]))
         if known is None:
             changes.append(Create(found))
         elif found != known:

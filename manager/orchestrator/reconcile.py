@@ -24,7 +24,7 @@ from pyswarm.manager.orchestrator.restart import RestartDecision, after_death, a
 from pyswarm.manager.orchestrator.room import Room
 from pyswarm.manager.orchestrator.slots import NewId, Slot, SlotKey, SlotTable, next_attempt
 from pyswarm.manager.orchestrator.start_order import in_order
-from pyswarm.manager.orchestrator.update import UpdateStep, decide_update, superseded, update_config
+from pyswarm.manager.orchestrator.update import UpdateStep, decide_update, superseded, updates_start_first
 from pyswarm.manager.orchestrator.victims import victims
 from pyswarm.manager.scheduler.home import stays_with_its_data
 from pyswarm.manager.store.changes import Change, Create, Plan, Update
@@ -32,8 +32,9 @@ from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.tasks.conditions import is_node_fault
 from pyswarm.manager.tasks.placement import is_eligible, is_lost, is_stopping, reason_to_leave
 from pyswarm.manager.tasks.transitions import desire
+from pyswarm.proto.codec.mount_claims import has_writable_mount
 from pyswarm.proto.model.objects import Node, Service, Task, TaskStatus
-from pyswarm.proto.model.states import Availability, NodeState, TaskState, UpdateOrder, UpdateState
+from pyswarm.proto.model.states import Availability, NodeState, TaskState, UpdateState
 
 STOP_WAIT_SECONDS = 60.0
 """How long a replacement waits for its predecessor on a live node to stop (SwarmKit restart.go)."""
@@ -288,8 +289,8 @@ class _Pass:
                 self._desire(task, TaskState.SHUTDOWN, f"the task of spec version {self.service.spec_version} runs")
             for task in room.in_the_way(slot):
                 self._desire(task, TaskState.SHUTDOWN, "its slot's new task has room nowhere else")
-        stops_first = update_config(self.service).order is not UpdateOrder.START_FIRST
         for slot in step.replace:
+            stops_first = not updates_start_first(self.seen, self.service, slot)
             # Start-first keeps what runs; a task that does not has nothing to bridge.
             kept = [] if stops_first else [t for t in slot.live if t.state is TaskState.RUNNING][-1:]
             for task in (t for t in slot.live if t not in kept):
@@ -339,6 +340,8 @@ class _Pass:
         stopping = [t for t in slot.tasks if t.id != task.id and self._is_stopping(t)]
         if not stopping:
             return True
+        if has_writable_mount(self.service.spec.task_template):
+            return False  # two writers would corrupt the data, however long the first takes to stop
         patience_ends = task.start_after + STOP_WAIT_SECONDS + max(map(self._may_take_to_stop, stopping))
         self.moments.append(patience_ends)
         return patience_ends <= self.now

@@ -15,6 +15,7 @@ from pyswarm.manager.orchestrator.restart import after_death
 from pyswarm.manager.orchestrator.slots import Slot, SlotKey
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.tasks.placement import is_being_emptied, is_drained, is_lost
+from pyswarm.proto.codec.mount_claims import has_exclusive_mount, has_writable_mount
 from pyswarm.proto.model.objects import Node, Service, Task
 from pyswarm.proto.model.states import TaskState, UpdateOrder
 
@@ -91,10 +92,15 @@ def drained_by(node: Node) -> float:
 
 
 def starts_first(service: Service) -> bool:
-    """Whether a slot's new task runs before the old one stops."""
-    order = service.spec.move_config.order
+    """Whether a slot's new task runs before the old one stops.
+
+    Tasks that write a volume or a host path overlap only if the move order says so, and never if it is exclusive.
+    """
+    order, template = service.spec.move_config.order, service.spec.task_template
     if order is not UpdateOrder.UNSET:
-        return order is UpdateOrder.START_FIRST
+        return order is UpdateOrder.START_FIRST and not has_exclusive_mount(template)
+    if has_writable_mount(template):
+        return False
     mode = service.spec.mode.replicated
     is_single = mode is not None and mode.replicas == 1
     return not is_single or service.spec.update_config.order is UpdateOrder.START_FIRST

@@ -11,8 +11,10 @@ from pyswarm.manager.allocator.users import networks_of
 from pyswarm.manager.orchestrator.node_conditions import ConditionPolicy
 from pyswarm.manager.orchestrator.slots import Slot
 from pyswarm.manager.scheduler.filters import admits_by_nature, has_room
+from pyswarm.manager.scheduler.home import awaited_homes_of
 from pyswarm.manager.scheduler.node_info import holds_resources
 from pyswarm.manager.scheduler.nodes import NodeTable
+from pyswarm.manager.scheduler.volume_locations import VolumeLocations
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import Revision, Service, Task
 from pyswarm.proto.model.states import TaskState
@@ -26,6 +28,7 @@ class Room:
         self._seen = seen
         self._service = service
         self._table = NodeTable(Snapshot.of(version=1))
+        self._locations = VolumeLocations(seen)
 
     def in_the_way(self, slot: Slot) -> tuple[Task, ...]:
         """Return the outdated task that the slot's new one needs to be gone; none before the scheduler has refused."""
@@ -48,6 +51,9 @@ class Room:
             return False
         if not self._leaves_what_is_lacking(waiting, revision, before):
             return False
+        homes = awaited_homes_of(self._seen, waiting, self._locations)
+        if homes and all(home.node_id != node.id for home in homes):
+            return False  # it waits for its data on another node
         self._table.encrypted.update(
             n.id for n in networks_of(self._seen, revision.task_template) if n.spec.is_encrypted
         )

@@ -24,6 +24,7 @@ from pyswarm.manager.orchestrator.update_progress import UpdateProgress, allowed
 from pyswarm.manager.store.changes import Change, Create, Expect
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.tasks.placement import satisfies
+from pyswarm.proto.codec.mount_claims import has_exclusive_mount
 from pyswarm.proto.errors import SwarmError
 from pyswarm.proto.model.objects import Revision, Service, Task, UpdateStatus, revision_id
 from pyswarm.proto.model.spec import UpdateConfig
@@ -115,6 +116,17 @@ def update_config(service: Service) -> UpdateConfig:
     return service.spec.rollback_config if rolls_back else service.spec.update_config
 
 
+def updates_start_first(snapshot: Snapshot, service: Service, slot: Slot) -> bool:
+    """Whether a slot's old task runs on until the new one does.
+
+    If either has an exclusive mount the new task could never start, so the slot is updated stop-first.
+    """
+    if update_config(service).order is not UpdateOrder.START_FIRST or has_exclusive_mount(service.spec.task_template):
+        return False
+    revisions = (snapshot.revision_of(task) for task in slot.live)
+    return not any(revision is not None and has_exclusive_mount(revision.task_template) for revision in revisions)
+
+
 class _Outdated:
     """Whether a live task must be replaced for the service's present spec.
 
@@ -175,7 +187,7 @@ def _advance(
     for slot in sorted(dirty, key=lambda slot: slot.is_running):
         if len(chosen) >= room:
             break
-        if slot.is_running and config.order is not UpdateOrder.START_FIRST:
+        if slot.is_running and not updates_start_first(seen, service, slot):
             if running <= floor:
                 break
             running -= 1

@@ -2,7 +2,8 @@
 
 An affinity works both ways when it keeps apart: a task that keeps others away is heeded by those that come later. A
 service that shall be near to itself may begin anywhere. A node without the label that is to be shared shares nothing.
-Only services with affinities, and those that tasks of others keep away, pay for this.
+Only services with affinities, and those that tasks of others keep away, pay for this. Exclusive mounts also depend on
+the other tasks of a node, so their filter (writers.py) is asked here too.
 """
 
 from collections.abc import Collection, Mapping
@@ -10,6 +11,7 @@ from collections.abc import Collection, Mapping
 from pyswarm.manager.scheduler.keepers import label_value
 from pyswarm.manager.scheduler.node_info import NodeInfo
 from pyswarm.manager.scheduler.nodes import NodeTable
+from pyswarm.manager.scheduler.writers import ExclusiveFilter
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.codec.affinity import Affinity, parse_affinity
 from pyswarm.proto.model.objects import Revision
@@ -19,8 +21,14 @@ class Company:
     """The affinities that concern tasks of one revision. Told of each task that is placed, it stays true."""
 
     def __init__(
-        self, seen: Snapshot, revision: Revision, table: NodeTable, refused: Mapping[str, Collection[str]]
+        self,
+        seen: Snapshot,
+        revision: Revision,
+        table: NodeTable,
+        refused: Mapping[str, Collection[str]],
+        exclusive: ExclusiveFilter | None = None,
     ) -> None:
+        self.exclusive = exclusive
         affinities = [parse_affinity(text) for text in revision.task_template.placement.affinities]
         self._own = [_Rule(affinity, table.meant.by(affinity, seen), table) for affinity in affinities]
         self._service_id = revision.service_id
@@ -28,6 +36,13 @@ class Company:
         self._refused_values = [(key, values) for key, values in refused.items() if key]
 
     def admits(self, info: NodeInfo) -> bool:
+        return self.meets_affinities(info) and not self.mount_refusal(info)
+
+    def mount_refusal(self, info: NodeInfo) -> str:
+        """Return why exclusive mounts keep the task off the node, or ""."""
+        return "" if self.exclusive is None else self.exclusive.refusal(info)
+
+    def meets_affinities(self, info: NodeInfo) -> bool:
         if info.node.id in self._refused_nodes:
             return False
         if any(label_value(info.node, key) in values for key, values in self._refused_values):
@@ -86,10 +101,11 @@ class _Rule:
 
 
 def company_for(seen: Snapshot, revision: Revision, table: NodeTable) -> Company | None:
-    """Return the affinities to heed for tasks of a revision, None when there are none."""
+    """Return the affinities and exclusive mounts to heed for tasks of a revision, None when there are none."""
     refused: Mapping[str, Mapping[str, int]] = {}
     if table.keepers_away and (service := seen.service(revision.service_id)) is not None:
         refused = table.keepers_away.refused_to(service)
-    if not revision.task_template.placement.affinities and not refused:
+    exclusive = table.writers.filter_for(revision) if revision.task_template.container_spec.mounts else None
+    if not revision.task_template.placement.affinities and not refused and exclusive is None:
         return None
-    return Company(seen, revision, table, refused)
+    return Company(seen, revision, table, refused, exclusive)

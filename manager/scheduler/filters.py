@@ -26,6 +26,7 @@ class AffinityFilter(Protocol):
     """Implemented by `Company`, which depends on the node table, and that on this module."""
 
     def admits(self, info: NodeInfo, /) -> bool: ...
+    def mount_refusal(self, info: NodeInfo, /) -> str: ...
 
 
 def is_ready(info: NodeInfo) -> bool:
@@ -174,7 +175,7 @@ def refusal(info: NodeInfo, revision: Revision, company: AffinityFilter | None =
             return f"{found} {condition_type(info, revision)}"
         found = ""
     if not found and company is not None and not company.admits(info):
-        return AFFINITY
+        return company.mount_refusal(info) or AFFINITY
     if found == POWERS[0]:
         return powers_refusal(info, revision)
     return network_refusal(info, revision) if found == NETWORKS[0] else found

@@ -23,6 +23,7 @@ from pyswarm.manager.scheduler.meant import Meant
 from pyswarm.manager.scheduler.node_info import FAILURES_MAX, NodeInfo, capacity_of, holds_resources, kept_away_by
 from pyswarm.manager.scheduler.penalties import Penalties
 from pyswarm.manager.scheduler.pool import Branches, Pool
+from pyswarm.manager.scheduler.writers import WriterTable
 from pyswarm.manager.store.kinds import YES
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.transition import Event
@@ -67,6 +68,7 @@ class NodeTable:
         """Who is kept away from which nodes by the tasks there."""
         self.meant = Meant()
         self.addresses = AddressTable()
+        self.writers = WriterTable()
         self.encrypted = set(seen.ids_by(Network, "encrypted", YES))
         """Ids of the networks that are."""
         self.filled: list[str] = []
@@ -110,6 +112,7 @@ class NodeTable:
     def other_changed(self, event: Event) -> None:
         """Take one step of a network, a service or an attachment."""
         self.addresses.other_changed(event)
+        self.writers.service_changed(event)
         if isinstance(network := event.object, Network) and network.spec.is_encrypted:
             if event.action == "delete":
                 self.encrypted.discard(network.id)
@@ -120,6 +123,7 @@ class NodeTable:
         """Take a new or changed node; `seen` is the view after the change."""
         self._forget_node(node.id)
         self._read_node(node, seen)
+        self.writers.wake_all()
         for booked in self._booked.values():
             if booked.node_id == node.id:
                 self._take(self.infos[node.id], booked.revision, booked.pieces)
@@ -136,6 +140,8 @@ class NodeTable:
         if new is not None and self.confirm(new):
             return
         self.addresses.task_changed(old, new)
+        if self.writers and (task := new or old) is not None:
+            self.writers.task_changed(task, is_deleted=new is None)
         if self.penalties.revisions and old is not None:
             if new is None:
                 self.penalties.record_deletion(old, seen)
@@ -179,6 +185,8 @@ class NodeTable:
         self._booked[task.id] = Booking(info.node.id, revision, pieces)
         self._take(info, revision, pieces)
         self.filled.append(info.node.id)
+        if revision.task_template.container_spec.mounts:
+            self.writers.book(task, info.node.id, revision)
         if self._packed:
             self._enter_packed(info)
 
@@ -196,6 +204,7 @@ class NodeTable:
             self.addresses.take_back(task)
             booked = self._booked.pop(task.id, None)
             if booked is not None:
+                self.writers.release(task.id)
                 self._forget_packed()
                 self._give_back(booked.node_id, booked.revision, booked.pieces)
 
@@ -332,6 +341,8 @@ class NodeTable:
         info = self.infos.get(task.node_id)
         if revision is not None and info is not None:
             self._take(info, revision, task.assigned_generic, is_active=task.is_wanted)
+            if revision.task_template.container_spec.mounts:
+                self.writers.add(task, revision, seen)
 
     def _unbook(self, task: Task, seen: Snapshot) -> None:
         revision = seen.revision_of(task)

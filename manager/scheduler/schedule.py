@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from pyswarm.manager.scheduler.company import Company, company_for
 from pyswarm.manager.scheduler.emptiest import Placed, place_emptiest, place_plainly
 from pyswarm.manager.scheduler.filters import CONDITIONS, condition_type, explain, means_the_same, refusal
-from pyswarm.manager.scheduler.home import keeps_data, settled_by_data
+from pyswarm.manager.scheduler.home import scheduling_turn, settled_by_mounts
 from pyswarm.manager.scheduler.nodes import NodeTable
 from pyswarm.manager.scheduler.pack import place_packed
 from pyswarm.manager.scheduler.refusals import Refusals
@@ -75,13 +75,16 @@ def _in_turn(seen: Snapshot, groups: Mapping[str, list[Task]]) -> Iterator[tuple
     """Yield each revision with its tasks, in the order in which they may choose: by priority, and among equals those
     first that have no choice, because they are bound to a node (global services) or have data on one.
     """
-    turns: defaultdict[tuple[int, bool], list[tuple[Revision, list[Task]]]] = defaultdict(list)
+    turns: defaultdict[tuple[int, int], list[tuple[Revision, list[Task]]]] = defaultdict(list)
     for id in sorted(groups):
         revision, tasks = seen.revision(id), groups[id]
         # A group without a revision is of a service that is being removed: its tasks go with it.
         if revision is not None:
-            has_choice = not tasks[0].node_id and not keeps_data(revision.task_template)
-            turns[-revision.task_template.placement.priority, has_choice].append((revision, tasks))
+            template = revision.task_template
+            order = (
+                scheduling_turn(seen, revision, tasks[0]) if template.container_spec.mounts else not tasks[0].node_id
+            )
+            turns[-template.placement.priority, order].append((revision, tasks))
     for turn in sorted(turns):
         yield from turns[turn]
 
@@ -133,15 +136,15 @@ def _placed(
     wide_nodes: int | None = None,
 ) -> Iterable[Placed]:
     """Return what becomes of each task, and book each decision."""
-    if tasks[0].node_id:
-        return _check_bound(tasks, revision, table, company)
     settled: list[Placed] = []
-    if keeps_data(revision.task_template):
-        settled = list(settled_by_data(seen, tasks, revision, table, company))
+    if revision.task_template.container_spec.mounts:
+        settled = list(settled_by_mounts(seen, tasks, revision, table, company, now))
         decided = {task.id for task, _, _ in settled}
         tasks = [task for task in tasks if task.id not in decided]
         if not tasks:
             return settled
+    if tasks[0].node_id:
+        return [*settled, *_check_bound(tasks, revision, table, company)]
     placement = revision.task_template.placement
     elsewhere: Iterable[Placed]
     if why_not := refusals.known(revision, company):

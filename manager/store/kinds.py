@@ -10,6 +10,9 @@ from operator import attrgetter
 from typing import Any, Final, Literal, NamedTuple
 
 from pyswarm.manager.store.sharing import sharing_spec, sharing_template
+from pyswarm.proto.codec.mount_claims import claims_of, slot_values
+from pyswarm.proto.codec.placeholders import filled_in
+from pyswarm.proto.codec.volume_options import VOLUMES_OF_LABEL, stays_on_its_node
 from pyswarm.proto.model.objects import (
     VERSION_OF_LABEL,
     Attachment,
@@ -58,6 +61,7 @@ By = Literal[
     "going",
     "encrypted",
     "digest",
+    "volume",
 ]
 """What objects can be found by: "" finds all of a kind, "id" one, the others are indexes."""
 
@@ -162,6 +166,35 @@ def _networks_named(holder: Service | Revision) -> frozenset[str]:
     return frozenset([reference.network_id for reference in networks]) if networks else _NOTHING
 
 
+def _volumes_mounted(revision: Revision) -> frozenset[str]:
+    mounts = revision.task_template.container_spec.mounts
+    if not mounts:
+        return _NOTHING
+    values = slot_values(revision.service_name)
+    return frozenset([filled_in(mount.source, values) for mount in mounts if stays_on_its_node(mount)])
+
+
+def _storage_written(service: Service) -> frozenset[str]:
+    mounts = service.spec.task_template.container_spec.mounts
+    return frozenset([claim.key for claim in claims_of(mounts, slot_values(service.spec.name))]) if mounts else _NOTHING
+
+
+def _volumes_at_home(home: VolumeHome) -> frozenset[str]:
+    """Return the volumes' names both with and without the node's placeholders filled in."""
+    service_name, _, slot = home.id.rpartition(".")
+    of_slot = {".Service.Name": service_name, ".Task.Slot": slot}
+    on_node = of_slot | {".Node.ID": home.node_id, ".Node.Hostname": home.hostname}
+    return frozenset([filled_in(volume, values) for volume in home.volumes for values in (of_slot, on_node)])
+
+
+def _volumes_taken_over(node: Node) -> frozenset[str]:
+    """Return the ids of the removed nodes whose volumes this node is labelled as having."""
+    labels = node.spec.labels
+    if not labels:
+        return _NOTHING
+    return frozenset([label.removeprefix(VOLUMES_OF_LABEL) for label in labels if label.startswith(VOLUMES_OF_LABEL)])
+
+
 def addresses_held(task: Task) -> tuple[str, ...]:
     """Return a task's addresses until it has ended: also on a node that is down it may run, and come back."""
     return task.addresses if task.status.state <= TaskState.RUNNING else ()
@@ -185,6 +218,7 @@ KINDS: Final[tuple[StoredKind, ...]] = (
         Node,
         # Its members are few, however many nodes there are.
         indexes=(Index("consensus", lambda node: "member" if node.manager_status is not None else ""),),
+        many_indexes=(ManyIndex("volume", _volumes_taken_over),),
     ),
     StoredKind(
         "network",
@@ -207,6 +241,7 @@ KINDS: Final[tuple[StoredKind, ...]] = (
             ManyIndex("port", _published),
             ManyIndex("payload", _payloads_named),
             ManyIndex("network", _networks_named),
+            ManyIndex("volume", _storage_written),
         ),
         sharing=lambda service, _: sharing_spec(service),
         claims=Claims(
@@ -217,7 +252,7 @@ KINDS: Final[tuple[StoredKind, ...]] = (
         "revision",
         Revision,
         indexes=(Index("service", attrgetter("service_id")),),
-        many_indexes=(ManyIndex("network", _networks_named),),
+        many_indexes=(ManyIndex("network", _networks_named), ManyIndex("volume", _volumes_mounted)),
         sharing=lambda revision, find: sharing_template(revision, find("service", revision.service_id)),
     ),
     StoredKind(
@@ -234,7 +269,13 @@ KINDS: Final[tuple[StoredKind, ...]] = (
     StoredKind("secret", Secret, name_of=_spec_name, indexes=(Index("base", _base),)),
     StoredKind("config", Config, name_of=_spec_name, indexes=(Index("base", _base),)),
     StoredKind("stack", Stack),
-    StoredKind("home", VolumeHome, indexes=(Index("node", attrgetter("node_id")),), since=2),
+    StoredKind(
+        "home",
+        VolumeHome,
+        indexes=(Index("node", attrgetter("node_id")),),
+        many_indexes=(ManyIndex("volume", _volumes_at_home),),
+        since=2,
+    ),
     StoredKind(
         "attachment",
         Attachment,

@@ -17,6 +17,8 @@ from pyswarm.proto.model.states import MountType
 LOCAL: Final = "local"
 PLUGIN_SOCKETS: Final = "/run/docker/plugins"
 """Where a driver listens, as DRIVER.sock."""
+VOLUMES_OF_LABEL: Final = "pyswarm.volumes-of."
+"""A node with this label, followed by the id of a removed node, has the volumes that the removed node had."""
 _KNOWN = ("type", "device", "o")
 _BINDS = frozenset({"bind", "rbind"})
 _WORD = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]*")

@@ -155,8 +155,7 @@ class World:
             changed |= bool(plan.changes)
             if plan.look_again_at is not None:
                 moments.append(plan.look_again_at)
-        waiting = [t for t in self.seen.tasks() if t.state is TaskState.PENDING]
-        changed |= self.apply(schedule(self.seen, waiting, now=self.clock.now()).changes)
+        changed |= self._schedule()
         changed |= self.apply(tidy(self.seen)[0].changes)
         changed |= self._agents_act()
         for hook in self.after_round:
@@ -171,6 +170,10 @@ class World:
             return None
         self.clock.advance(min(*later, not_after) - self.clock.now())
         return self.clock.now()
+
+    def _schedule(self) -> bool:
+        waiting = [t for t in self.seen.tasks() if t.state is TaskState.PENDING]
+        return self.apply(schedule(self.seen, waiting, now=self.clock.now()).changes)
 
     def _decide(self, service_id: str) -> Plan:
         service = self.seen.service(service_id)
@@ -243,8 +246,11 @@ class World:
             stamped = [
                 Create(replace(c.object, created_at=self.clock.now())) if isinstance(c, Create) else c for c in changes
             ]
-            self.seen = self.seen.with_changes(stamped, version=self.seen.version + 1)
+            self._commit(stamped)
         return bool(changes)
+
+    def _commit(self, changes: list[Change]) -> None:
+        self.seen = self.seen.with_changes(changes, version=self.seen.version + 1)
 
     def _report(self, task: Task, state: TaskState, err: str = "") -> bool:
         now = self.clock.now()

@@ -23,6 +23,7 @@ from pyswarm.worker.agent.network_wish import published_ports, wish_of
 from pyswarm.worker.agent.record import lets_connections_in
 from pyswarm.worker.agent.reporter import Reporter
 from pyswarm.worker.agent.workplace import Workplace
+from pyswarm.worker.agent.writer_guard import WriterGuard
 from pyswarm.worker.layers.part import LayersPart
 from pyswarm.worker.network.networks import Networks
 from pyswarm.worker.runtime.port import RuntimePort
@@ -59,16 +60,19 @@ class Agent:
     ) -> None:
         """Without `layers` images come from registries alone."""
         self.images = Images(runtime, layers)
+        self._reporter = reporter
+        self._writers = WriterGuard(node_id, node)
         self._at = Workplace(
             runtime=runtime,
             images=self.images,
             network=network,
             secrets=secrets,
             journal=journal,
-            report=reporter.report,
+            report=self._report,
             clock=clock,
             node_id=node_id,
             node=node,
+            acquire_mounts=self._writers.acquire,
         )
         self._holdings = holdings(self._at)
         self._keepers: dict[str, Keeper] = {"payload": secrets, "volume": volumes}
@@ -147,6 +151,8 @@ class Agent:
     def assign(self, assignment: Accepted) -> None:
         controller = self._controllers.get(assignment.task.id)
         if controller is not None:
+            if not controller.status.state.is_terminal:
+                self._writers.assign(assignment)
             controller.assign(assignment)
         elif assignment.task.state.is_terminal:
             log.debug("a dead task of the history needs nothing here", task=assignment.task.id)
@@ -170,6 +176,7 @@ class Agent:
     def forget(self, task_id: str) -> None:
         controller = self._controllers.get(task_id)
         if controller is not None:
+            self._writers.unassign(task_id)
             controller.unassign()
 
     def statuses(self) -> dict[str, TaskStatus]:
@@ -206,6 +213,8 @@ class Agent:
         return self._group
 
     def _begin(self, accepted: Accepted) -> None:
+        if not accepted.status.state.is_terminal:
+            self._writers.assign(accepted)
         controller = TaskController(accepted, self._at, self._holdings)
         self._controllers[accepted.task.id] = controller
         controller.observe(self._containers.get(accepted.task.id))
@@ -213,9 +222,15 @@ class Agent:
 
     async def _drive(self, controller: TaskController) -> None:
         await controller.run()
+        self._writers.task_ended(controller.task_id)
         del self._controllers[controller.task_id]
         if not self._controllers:
             self._empty.set()
+
+    def _report(self, task_id: str, status: TaskStatus) -> None:
+        if status.state.is_terminal:
+            self._writers.task_ended(task_id)
+        self._reporter.report(task_id, status)
 
     # -- containers
 
@@ -224,7 +239,8 @@ class Agent:
         told = ""
         while True:
             try:
-                self._containers = {c.id: c for c in await self._at.runtime.containers()}
+                for container in await self._at.runtime.containers():
+                    self._observe(container)
                 return
             except Unavailable as error:
                 if error.message != told:
@@ -246,6 +262,7 @@ class Agent:
             await asyncio.sleep(WATCH_RETRY_SECONDS)
 
     def _observe(self, container: pb.Container) -> None:
+        self._writers.observe(container)
         if container.removed:
             self._containers.pop(container.id, None)
         else:

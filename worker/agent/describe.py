@@ -8,6 +8,7 @@ from pathlib import Path
 from types import MappingProxyType
 from typing import NamedTuple
 
+from pyswarm.proto.codec.mount_claims import EXCLUSIVE_MOUNTS
 from pyswarm.proto.codec.node_settings.read import USUAL
 from pyswarm.proto.codec.node_settings.record import NodeSettings
 from pyswarm.proto.model.confinement import GPU, Allowance
@@ -62,6 +63,7 @@ def describe_node(declared: DeclaredNode = NOTHING_DECLARED, data_path: DataPath
         engine_labels=declared.engine_labels,
         data_path=data_path,
         allowance=declared.allowance,
+        features=(EXCLUSIVE_MOUNTS,),
     )
 
 

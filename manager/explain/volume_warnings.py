@@ -1,0 +1,272 @@
+"""Warn before a service is created or updated that tasks could write one volume together, or miss its data (pure).
+
+`service create`, `service update`, `stack deploy`, `stack plan` and Docker's API all get these texts through
+`ListUnmetNeeds`. Where a task would go is asked of the scheduler's own functions.
+"""
+
+from collections import defaultdict
+from collections.abc import Iterator, Sequence
+from itertools import islice
+
+from pyswarm.manager.explain.verdicts import node_name
+from pyswarm.manager.scheduler.home import (
+    Destination,
+    destination_of,
+    follows_other_services,
+    locations_text,
+    name_list,
+    ran_last,
+    volumes_of,
+)
+from pyswarm.manager.scheduler.volume_locations import Evidence, VolumeLocations, local_volumes, reattach_command
+from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.manager.tasks.placement import is_lost, satisfies
+from pyswarm.proto.codec.mount_claims import (
+    EXCLUSIVE_MOUNTS,
+    Claim,
+    Scope,
+    claims_of,
+    has_exclusive_mount,
+    slot_values,
+)
+from pyswarm.proto.codec.placeholders import names_in
+from pyswarm.proto.model.objects import Node, Revision, Service
+from pyswarm.proto.model.spec import ServiceSpec
+from pyswarm.proto.model.states import Availability, Concurrency, UpdateOrder, VolumePolicy
+
+_RISK = "which corrupts data that is made for one writer, such as a database's"
+_ADD_EXCLUSIVE = "add `exclusive` to the mount (`x-exclusive: true` in a stack file)"
+
+_WRITERS_MAX = 50
+"""Services that are compared for one volume, so that thousands which share it cost no more than that each."""
+
+
+def volume_warnings(snapshot: Snapshot, specs: Sequence[ServiceSpec]) -> list[str]:
+    """Return the warnings for valid specs that are about to be written together."""
+    with_mounts = [spec for spec in specs if spec.task_template.container_spec.mounts and _concurrent_tasks(spec)]
+    writers, locations = _Writers(snapshot, specs), VolumeLocations(snapshot)
+    warnings: list[str] = []
+    for spec in with_mounts:
+        # A volume has up to two claims, the one of its backing storage first.
+        by_label = {claim.label: claim for claim in reversed(_claims(spec))}
+        for claim in reversed(by_label.values()):
+            warnings += _overlap_warnings(spec, claim)
+        warnings += writers.warnings(spec)
+        warnings += _data_warnings(locations, spec)
+        warnings += _agent_warnings(locations, spec)
+    return list(dict.fromkeys(warnings))
+
+
+def _overlap_warnings(spec: ServiceSpec, claim: Claim) -> Iterator[str]:
+    """Yield how tasks of one service could write the storage at the same time."""
+    placeholders = set(names_in(claim.key))
+    if placeholders & {".Task.ID", ".Task.Name"}:
+        return
+    service, is_shared = f"service {spec.name}", claim.scope is Scope.CLUSTER
+    is_one_per_node = spec.mode.is_per_node or spec.task_template.placement.max_replicas == 1
+    has_several = _concurrent_tasks(spec) > 1 and ".Task.Slot" not in placeholders
+    if claim.is_exclusive:
+        if has_several and not spec.mode.is_job and (is_shared or not is_one_per_node):
+            limit = "in the whole cluster" if is_shared else "on each node"
+            yield (
+                f"{service}: {claim.label} is exclusive, so only one task runs {limit} and the others wait. "
+                "To give each replica its own, put {{.Task.Slot}} into the source."
+            )
+        return
+    if changes := _start_first_changes(spec):
+        yield (
+            f"{service}: during a start-first {' or '.join(changes)} the old and the new task both write "
+            f"{claim.label}, {_RISK}. Use the order stop-first, or {_ADD_EXCLUSIVE}."
+        )
+    if spec.schedule is not None and spec.schedule.concurrency is Concurrency.ALLOW:
+        yield (
+            f"{service}: runs that overlap both write {claim.label}, {_RISK}. "
+            f"Set the schedule's concurrency to forbid, or {_ADD_EXCLUSIVE}."
+        )
+    if has_several and (is_shared or not is_one_per_node):
+        yield (
+            f"{service}: its tasks {'on all nodes' if is_shared else 'that share a node'} write {claim.label} at the "
+            f"same time, {_RISK}. Mount it read-only, put {{{{.Task.Slot}}}} into the source, or {_ADD_EXCLUSIVE}."
+        )
+    elif is_shared and not spec.mode.is_per_node:
+        yield (
+            f"{service}: if its node is cut off, the replacement task starts while the old one still writes "
+            f"{claim.label}, {_RISK}. To wait for the old task instead, {_ADD_EXCLUSIVE}."
+        )
+
+
+def _start_first_changes(spec: ServiceSpec) -> list[str]:
+    if spec.mode.is_job or has_exclusive_mount(spec.task_template):
+        return []
+    orders = {
+        "update": spec.update_config.order,
+        "rollback": spec.rollback_config.order,
+        "move": spec.move_config.order,
+    }
+    return [change for change, order in orders.items() if order is UpdateOrder.START_FIRST]
+
+
+class _Writers:
+    """The services that will write each storage once `specs` are written."""
+
+    def __init__(self, snapshot: Snapshot, specs: Sequence[ServiceSpec]) -> None:
+        self._snapshot = snapshot
+        self._names = {spec.name for spec in specs}
+        self._planned: defaultdict[str, list[ServiceSpec]] = defaultdict(list)
+        for spec in specs:
+            for key in dict.fromkeys(claim.key for claim in _claims(spec)):
+                self._planned[key].append(spec)
+        self._cache: dict[str, list[tuple[str, Claim]]] = {}
+
+    def warnings(self, spec: ServiceSpec) -> Iterator[str]:
+        warned: set[str] = set()
+        for claim in _claims(spec):
+            if claim.label in warned or {".Task.ID", ".Task.Name", ".Service.ID"} & set(names_in(claim.key)):
+                continue
+            others = [(name, held) for name, held in self._of(claim.key) if name != spec.name and claim.overlaps(held)]
+            if not others:
+                continue
+            warned.add(claim.label)
+            names = {name for name, _ in others}
+            begin = f"service {spec.name}: {claim.label} is also written by service {name_list(names)}"
+            where = "" if claim.scope is Scope.CLUSTER else " on one node"
+            if claim.is_exclusive or any(held.is_exclusive for _, held in others):
+                yield (
+                    f"{begin}, and is exclusive: a task waits for as long as another one writes it{where}. "
+                    "Mount it read-only in the service that only reads it."
+                )
+            else:
+                yield (
+                    f"{begin}. Their tasks{where} write it at the same time, {_RISK}. "
+                    f"Mount it read-only in the service that only reads it, or {_ADD_EXCLUSIVE}."
+                )
+
+    def _of(self, key: str) -> list[tuple[str, Claim]]:
+        if key not in self._cache:
+            stored = (each.spec for each in self._snapshot.found_by(Service, "volume", key))
+            specs = (*self._planned[key], *(spec for spec in stored if spec.name not in self._names))
+            active = islice(filter(_concurrent_tasks, specs), _WRITERS_MAX)
+            self._cache[key] = [(spec.name, claim) for spec in active for claim in _claims(spec) if claim.key == key]
+        return self._cache[key]
+
+
+def _data_warnings(locations: VolumeLocations, spec: ServiceSpec) -> Iterator[str]:
+    """Yield where tasks would find an empty volume, or wait for the node that has its data."""
+    snapshot, service = locations.snapshot, f"service {spec.name}"
+    known = {
+        volume: location.node_names
+        for volume in local_volumes(spec.task_template, spec.name, 1)
+        if (location := locations.of(volume)) is not None and location.evidence > Evidence.READER
+    }
+    if not follows_other_services(spec):
+        yield from _replica_warnings(snapshot, spec, known)
+        return
+    destination = _destination(locations, spec)
+    if destination.split:
+        outcome = "Its tasks start with an empty volume" if _may_start_empty(spec) else "Its tasks will wait"
+        yield (
+            f"{service}: no node has all of its volumes ({locations_text(destination.split)}). {outcome}. "
+            "Copy the volumes to one node, or use one job for each node."
+        )
+        return
+    node_ids = {home.node_id for home in destination.homes}
+    for volume, names in known.items():
+        if node_ids.isdisjoint(names):
+            yield (
+                f"{service}: the data of volume {volume} is on node {name_list(names.values())}, but its task will run "
+                "on another node, with an empty or different volume of that name. Change its constraints or other "
+                "volumes so that it can run there, or give the volume another name."
+            )
+        elif len(node_ids) > 1:
+            yield (
+                f"{service}: volume {volume} has different data on nodes {name_list(names.values())}, and a task sees "
+                "that of one node only. Choose it with a constraint: node.hostname==NODE."
+            )
+    obstacles = [_obstacle(snapshot, spec, home.node_id) for home in destination.homes]
+    if destination.is_required and obstacles and all(obstacles):
+        home, (state, remedy) = destination.homes[0], obstacles[0] or ("", "")
+        volumes = name_list(
+            [v for v, names in known.items() if home.node_id in names] or volumes_of(spec.task_template)
+        )
+        outcome = "start elsewhere with an empty volume" if _may_start_empty(spec) else "wait for that node"
+        way_out = "" if _may_start_empty(spec) else ", or start without the data: --volume-policy empty"
+        yield (
+            f"{service}: the data of volume {volumes} is on node {home.name or home.node_id}, which {state}. "
+            f"Its task will {outcome}. {remedy}{way_out}."
+        )
+
+
+def _replica_warnings(snapshot: Snapshot, spec: ServiceSpec, known: dict[str, dict[str, str]]) -> Iterator[str]:
+    """Several replicas are spread over the nodes, wherever the data of a volume is that is new to the service."""
+    deployed = snapshot.service_by_name(spec.name)
+    in_use = {} if deployed is None else local_volumes(deployed.spec.task_template, spec.name, 1)
+    constraints = spec.task_template.placement.constraints
+    of_slot_two = local_volumes(spec.task_template, spec.name, 2)
+    for volume, names in known.items():
+        if volume not in of_slot_two or (volume in in_use and not spec.mode.is_job):
+            continue
+        if any(node.id not in names and satisfies(node, constraints) for node in snapshot.nodes()):
+            yield (
+                f"service {spec.name}: the data of volume {volume} is on node {name_list(names.values())}; tasks on "
+                "other nodes get an empty volume. Keep them with the data by a constraint: node.hostname==NODE."
+            )
+
+
+def _agent_warnings(locations: VolumeLocations, spec: ServiceSpec) -> Iterator[str]:
+    if not has_exclusive_mount(spec.task_template):
+        return
+    snapshot, constraints = locations.snapshot, spec.task_template.placement.constraints
+    homes = [snapshot.node(home.node_id) for home in _destination(locations, spec).homes]
+    nodes = filter(None, homes) if homes else (node for node in snapshot.nodes() if satisfies(node, constraints))
+    too_old: list[Node] = []
+    for node in nodes:
+        if EXCLUSIVE_MOUNTS in node.description.features:
+            return
+        too_old.append(node)
+    if too_old:
+        yield (
+            f"service {spec.name}: its task will wait, because the agent of node "
+            f"{name_list([node_name(node) for node in too_old])} is too old for exclusive mounts. Upgrade it first."
+        )
+
+
+def _destination(locations: VolumeLocations, spec: ServiceSpec) -> Destination:
+    """Return where the scheduler would send the next task of the service's first slot."""
+    snapshot = locations.snapshot
+    deployed = snapshot.service_by_name(spec.name)
+    tasks = () if deployed is None else snapshot.tasks_of_service(deployed.id)
+    slot = min((task.slot for task in tasks if task.is_live), default=1)
+    last = None if deployed is None else ran_last(snapshot, deployed.id, volumes_of(spec.task_template)).get(slot)
+    revision = Revision("", task_template=spec.task_template, service_name=spec.name)
+    return destination_of(locations, Service("", spec=spec), revision, slot, last)
+
+
+def _obstacle(snapshot: Snapshot, spec: ServiceSpec, node_id: str) -> tuple[str, str] | None:
+    """Return what keeps the service off a node, and the remedy."""
+    node = snapshot.node(node_id)
+    if node is None:
+        return "was removed", f"If another node has its volumes now, run `{reattach_command(node_id, 'NODE')}`"
+    if is_lost(node):
+        return "is down", "Bring the node back"
+    if node.spec.availability is not Availability.ACTIVE:
+        state = "is drained" if node.spec.availability is Availability.DRAIN else "is paused"
+        return state, f"Run `pyswarm node update --availability active {node_name(node)}`"
+    if not satisfies(node, spec.task_template.placement.constraints):
+        return "its constraints exclude", "Change the constraints"
+    return None
+
+
+def _claims(spec: ServiceSpec) -> tuple[Claim, ...]:
+    return claims_of(spec.task_template.container_spec.mounts, slot_values(spec.name))
+
+
+def _concurrent_tasks(spec: ServiceSpec) -> int:
+    """Return how many tasks may run at once; 2 stands for one on each node."""
+    if spec.mode.replicated is not None:
+        return spec.mode.replicated.replicas
+    job = spec.mode.replicated_job
+    return 2 if job is None else min(job.max_concurrent or job.total_completions, job.total_completions)
+
+
+def _may_start_empty(spec: ServiceSpec) -> bool:
+    return spec.volume_policy is VolumePolicy.EMPTY

@@ -1,0 +1,152 @@
+"""Which nodes have data in a named volume, whichever service wrote it (pure but for its cache).
+
+The evidence is the `VolumeHome` records and the tasks that mount the volume, both found through indexes of the store.
+Whether a task then goes to such a node, or waits for it, is decided in `home.py`.
+"""
+
+from collections.abc import Iterator, Mapping
+from enum import IntEnum
+from typing import NamedTuple
+
+from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.proto.codec.mount_claims import slot_values
+from pyswarm.proto.codec.placeholders import filled_in
+from pyswarm.proto.codec.volume_options import VOLUMES_OF_LABEL, stays_on_its_node
+from pyswarm.proto.model.objects import Node, Revision, Service, Task, VolumeHome
+from pyswarm.proto.model.spec import TaskSpec
+from pyswarm.proto.model.states import TaskState
+
+
+class Evidence(IntEnum):
+    """Why a node is thought to have a volume's data. Only the nodes with the strongest evidence count."""
+
+    READER = 1
+    """A task has mounted it read-only there."""
+    PAST_WRITER = 2
+    """A job, or a slot or service that no longer uses the volume, has written it there."""
+    OWNER = 3
+    """A slot of a long-running service writes it there."""
+
+
+class Location(NamedTuple):
+    """`node_names` has the nodes' names by id, because a node may have been removed since."""
+
+    evidence: Evidence
+    node_names: dict[str, str]
+
+
+class VolumeLocations:
+    """Looks each volume up once, however many tasks ask for it."""
+
+    def __init__(self, snapshot: Snapshot) -> None:
+        self.snapshot = snapshot
+        self._cache: dict[str, Location | None] = {}
+        self._tasks: dict[str, Mapping[str, list[Task]]] = {}
+
+    def of(self, volume: str) -> Location | None:
+        """Return where a volume has data, or None if no service is known to have used it."""
+        if volume not in self._cache:
+            self._cache[volume] = None
+            for evidence, node_id, name in self._evidence(volume):
+                self._record(volume, evidence, node_id, name)
+        return self._cache[volume]
+
+    def add(self, task: Task, node_id: str, revision: Revision) -> list[str]:
+        """Count a task that was placed after the snapshot was taken; return the volumes that got a new node."""
+        service, changed = self.snapshot.service(task.service_id), []
+        for volume, is_written in local_volumes(revision.task_template, revision.service_name, task.slot).items():
+            self.of(volume)
+            if self._record(volume, _evidence_of(service, volume, task.slot, was_written=is_written), node_id, ""):
+                changed.append(volume)
+        return changed
+
+    def _record(self, volume: str, evidence: Evidence, node_id: str, name: str) -> bool:
+        node = data_node(self.snapshot, node_id)
+        if node is not None:
+            node_id, name = node.id, node.spec.name or node.description.hostname
+        location = self._cache[volume]
+        if location is None or evidence > location.evidence:
+            location = self._cache[volume] = Location(evidence, {})
+        if evidence < location.evidence or node_id in location.node_names:
+            return False
+        location.node_names[node_id] = name or node_id
+        return True
+
+    def _evidence(self, volume: str) -> Iterator[tuple[Evidence, str, str]]:
+        snapshot = self.snapshot
+        homes = {home.id: home for home in snapshot.found_by(VolumeHome, "volume", volume)}
+        service_ids = {revision.service_id for revision in snapshot.found_by(Revision, "volume", volume)}
+        service_ids |= {owner.id for id in homes if (owner := snapshot.service_by_name(id.rpartition(".")[0]))}
+        owned: set[str] = set()
+        for service_id in sorted(service_ids):
+            service = snapshot.service(service_id)
+            for task in self._last_tasks(service_id).get(volume, ()):
+                revision = snapshot.revision_of(task)
+                assert revision is not None, "its volumes were read from it"
+                is_written = local_volumes(revision.task_template, revision.service_name, task.slot)[volume]
+                owner = service if task.desired_state < TaskState.REMOVE else None
+                # The task is at least as recent as the record of its slot.
+                home = homes.pop(f"{revision.service_name}.{task.slot}", None)
+                name = home.hostname if home is not None and home.node_id == task.node_id else ""
+                yield _evidence_of(owner, volume, task.slot, was_written=is_written), task.node_id, name
+                if owner is not None:
+                    owned.add(owner.id)
+        for home in homes.values():
+            service_name, _, slot = home.id.rpartition(".")
+            service = snapshot.service_by_name(service_name)
+            evidence = _evidence_of(service, volume, int(slot))
+            if service is not None and service.id in owned:
+                evidence = min(evidence, Evidence.PAST_WRITER)  # this slot was scaled away
+            yield evidence, home.node_id, home.hostname
+
+    def _last_tasks(self, service_id: str) -> Mapping[str, list[Task]]:
+        """Return, by volume, the newest task of each slot that has run with it or is about to."""
+        if service_id not in self._tasks:
+            newest: dict[tuple[str, int | str], Task] = {}
+            for task in self.snapshot.tasks_of_service(service_id):
+                is_starting = task.is_live and task.state >= TaskState.ASSIGNED
+                if (has_run(task) or is_starting) and (revision := self.snapshot.revision_of(task)) is not None:
+                    for volume in local_volumes(revision.task_template, revision.service_name, task.slot):
+                        newest[volume, task.slot or task.node_id] = task
+            by_volume: dict[str, list[Task]] = {}
+            for (volume, _), task in newest.items():
+                by_volume.setdefault(volume, []).append(task)
+            self._tasks[service_id] = by_volume
+        return self._tasks[service_id]
+
+
+def local_volumes(template: TaskSpec, service_name: str, slot: int) -> dict[str, bool]:
+    """Return the names of the node-local volumes of a slot, and whether each is mounted for writing.
+
+    A volume that is named after one task, or after the service's id, is nobody else's and is left out.
+    """
+    volumes: dict[str, bool] = {}
+    for mount in template.container_spec.mounts:
+        if stays_on_its_node(mount):
+            name = filled_in(mount.source, slot_values(service_name, slot))
+            if not any(placeholder in name for placeholder in (".Task.ID", ".Task.Name", ".Service.ID")):
+                volumes[name] = volumes.get(name, False) or not mount.read_only
+    return volumes
+
+
+def has_run(task: Task) -> bool:
+    """A short job completes without a manager ever seeing it run."""
+    return bool(task.node_id) and (task.status.running_at > 0 or task.state in (TaskState.RUNNING, TaskState.COMPLETE))
+
+
+def data_node(snapshot: Snapshot, node_id: str) -> Node | None:
+    """Return the node with this id or, if it was removed, the node that is labelled as having its volumes."""
+    return snapshot.node(node_id) or snapshot.node(min(snapshot.ids_by(Node, "volume", node_id), default=""))
+
+
+def reattach_command(removed_node_id: str, node: str) -> str:
+    """Return the command that tells the cluster that `node` has the volumes of a removed node."""
+    return f"pyswarm node update --label-add {VOLUMES_OF_LABEL}{removed_node_id}=true {node}"
+
+
+def _evidence_of(service: Service | None, volume: str, slot: int, *, was_written: bool | None = None) -> Evidence:
+    """`was_written` is None for a `VolumeHome`, which does not record how the volume was mounted."""
+    writes = None if service is None else local_volumes(service.spec.task_template, service.spec.name, slot).get(volume)
+    if was_written is False or (was_written is None and writes is False):
+        return Evidence.READER
+    return Evidence.OWNER if service is not None and writes and not service.spec.mode.is_job else Evidence.PAST_WRITER

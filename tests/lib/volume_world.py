@@ -1,0 +1,127 @@
+"""A `World` for tests of volumes: tasks are slow to stop, and every overlap of two writers is recorded.
+
+It schedules as the leader does, with one long-lived table, so a task that nobody wakes stays pending.
+"""
+
+from collections import Counter
+from typing import Any
+
+from lib.builders import a_service_spec
+from lib.world import World
+from msgspec.structs import replace
+
+from pyswarm.manager.explain.volume_warnings import volume_warnings
+from pyswarm.manager.leader.waiting import Waiting
+from pyswarm.manager.orchestrator.nodes import remove_node
+from pyswarm.manager.orchestrator.services import remove_service
+from pyswarm.manager.scheduler.schedule import schedule
+from pyswarm.manager.store.changes import Change, Update
+from pyswarm.manager.store.watch import Commit
+from pyswarm.proto.codec.mount_claims import EXCLUSIVE_MOUNTS
+from pyswarm.proto.model.confinement import Allowance
+from pyswarm.proto.model.objects import Task
+from pyswarm.proto.model.spec import ContainerSpec, Mount, ServiceSpec, UpdateConfig, VolumeSpec
+from pyswarm.proto.model.states import MountType, TaskState, UpdateOrder
+
+LOCAL = Mount(MountType.VOLUME, "pg", "/data")
+NFS = replace(LOCAL, volume=VolumeSpec(options={"type": "nfs", "device": "nas:/pg"}))
+PLUGIN = replace(LOCAL, volume=VolumeSpec("rexray"))
+BIND = Mount(MountType.BIND, "/srv/pg", "/data")
+START_FIRST = UpdateConfig(order=UpdateOrder.START_FIRST)
+
+STOP_ROUNDS = 6
+
+
+def exclusive(mount: Mount) -> Mount:
+    return replace(mount, exclusive=True)
+
+
+def read_only(mount: Mount) -> Mount:
+    return replace(mount, read_only=True)
+
+
+def mounting(*mounts: Mount, name: str = "db", image: str = "db:1", on: str = "", **options: Any) -> ServiceSpec:
+    """Return a spec with these mounts; `on` constrains it to one node."""
+    if on:
+        options["constraints"] = (f"node.id=={on}",)
+    return a_service_spec(name, container=ContainerSpec(image, mounts=mounts), **options)
+
+
+class VolumeWorld(World):
+    def __init__(self, nodes: int = 3, *, old_agents: tuple[str, ...] = ()) -> None:
+        super().__init__(nodes)
+        self._waiting = Waiting(self.seen)
+        self._stop_rounds: Counter[str] = Counter()
+        self.hung: set[str] = set()
+        """Tasks that do not stop."""
+        self.has_overlapped = False
+        """Whether two tasks have ever run with the same writable storage. Tasks of a lost node count as running."""
+        for node in list(self.seen.nodes()):
+            features = () if node.id in old_agents else (EXCLUSIVE_MOUNTS,)
+            description = replace(node.description, features=features, allowance=Allowance())
+            self.apply([Update(replace(node, description=description))])
+
+    def run(self, *specs: ServiceSpec) -> None:
+        """Create or update the services together, and settle."""
+        for spec in specs:
+            if self.seen.service_by_name(spec.name) is None:
+                self.create(spec)
+            else:
+                self.update(spec)
+        self.settle()
+
+    def rounds(self, count: int) -> None:
+        for _ in range(count):
+            self.round(not_after=self.clock.now() + 30)
+
+    def remove(self, name: str) -> None:
+        self.apply(remove_service(self.seen, self.service(name).id).changes)
+
+    def remove_node(self, node_id: str) -> None:
+        self.apply(remove_node(self.seen, node_id, force=True, now=self.clock.now()).changes)
+
+    def elect(self) -> None:
+        """A new leader knows only what is stored."""
+        self._waiting = Waiting(self.seen)
+
+    def nodes_of(self, name: str) -> list[str]:
+        return sorted(task.node_id for task in self.running(name))
+
+    def completed_on(self, name: str) -> list[str]:
+        return [task.node_id for task in self.tasks(name) if task.state is TaskState.COMPLETE]
+
+    def wait_reason(self, name: str) -> str:
+        (reason,) = {task.status.err for task in self.tasks(name) if task.is_live and task.state is TaskState.PENDING}
+        return reason
+
+    def warnings(self, *specs: ServiceSpec) -> list[str]:
+        return volume_warnings(self.seen, specs)
+
+    def _schedule(self) -> bool:
+        changed = False
+        while not self._waiting.is_done:
+            tasks = self._waiting.take(100, self.seen)
+            changes = schedule(self.seen, tasks, now=self.clock.now(), table=self._waiting.table).changes
+            self._waiting.decided(tasks, changes, self.seen)
+            changed |= self.apply(changes)
+        return changed
+
+    def _agent_step(self, task: Task) -> bool:
+        if task.state is TaskState.RUNNING and not task.is_wanted:
+            if task.id in self.hung:
+                return False
+            self._stop_rounds[task.id] += 1
+            if self._stop_rounds[task.id] < STOP_ROUNDS:
+                return True
+        return super()._agent_step(task)
+
+    def _commit(self, changes: list[Change]) -> None:
+        self.seen, events = self.seen.step(changes, version=self.seen.version + 1)
+        self._waiting.after(Commit(self.seen.version, events, self.seen))
+        writers: Counter[tuple[str, str]] = Counter()
+        for task in self.seen.tasks():
+            if task.state is TaskState.RUNNING and (revision := self.seen.revision_of(task)) is not None:
+                for mount in revision.task_template.container_spec.mounts:
+                    source = mount.source.replace("{{.Task.Slot}}", str(task.slot))
+                    writers[source, "" if mount.volume else task.node_id] += not mount.read_only
+        self.has_overlapped |= max(writers.values(), default=0) > 1
