@@ -1,6 +1,7 @@
 """What `init`, `join`, `join-token` and `unlock-key` say."""
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
+from typing import Any
 
 from pyswarm.proto.paths import API_PORT
 
@@ -55,3 +56,20 @@ It has {services} services and {nodes} nodes.{locked}
 {gone}Workers of the cluster come back by themselves if this machine has the address of one of its managers;
 others join again, after `pyswarm leave --force`.
 To have more managers, run `pyswarm join-token manager` and follow the instructions."""
+
+
+def stranded_volumes_text(stranded: Sequence[Mapping[str, Any]]) -> str:
+    """Return which services wait for the volumes of removed nodes, and how to reattach them; "" if none do."""
+    paragraphs = []
+    for node in stranded:
+        remedy = (
+            "This machine has volumes of these names. If they hold that data, reattach them:"
+            if node["is_here"]
+            else "Join that machine again, or copy its volumes to a node, and reattach them there:"
+        )
+        services = ", ".join(node["services"])
+        paragraphs.append(
+            f"\n\nThese services wait for the volumes of the removed node {node['node']}: {services}.\n"
+            f"Volumes: {', '.join(node['volumes'])}.\n{remedy}\n\n    {node['command']}"
+        )
+    return "".join(paragraphs)

@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from pyswarm.manager.member.state_lock import hold_state
+from pyswarm.manager.member.stranded_volumes import stranded_volumes
 from pyswarm.manager.orchestrator.nodes import keep_only_manager
 from pyswarm.manager.raft.disk.recovery import plant, read_all
 from pyswarm.manager.raft.port import Member
@@ -64,7 +65,7 @@ def recover(paths: NodePaths, options: dict[str, Any], clock: Clock, entropy: En
         new, sealer=sealer, member=member, machine=store, index=index, term=term + 1, entropy=entropy
     ))  # fmt: skip
     answer = {"node_id": member.node_id, "raft_id": member.raft_id, "advertise_addr": address}
-    return {**answer, "removed": removed}
+    return {**answer, "removed": removed, "stranded": stranded_volumes(store.view, paths, member.node_id)}
 
 
 def make_only_manager(store: Store, member: Member, *, index: int, clock: Clock, entropy: Entropy) -> list[str]:

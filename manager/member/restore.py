@@ -13,6 +13,7 @@ from typing import Any
 from pyswarm.manager.member.first_manager import certify_first_manager
 from pyswarm.manager.member.recover import LEFT_OUT, exchange_state, make_only_manager, write_entry
 from pyswarm.manager.member.state_lock import hold_state
+from pyswarm.manager.member.stranded_volumes import stranded_volumes
 from pyswarm.manager.raft.disk.recovery import plant
 from pyswarm.manager.raft.port import Member
 from pyswarm.manager.sealing.keys import Kek, create_key_file
@@ -75,6 +76,7 @@ def restore(paths: NodePaths, options: dict[str, Any], clock: Clock, entropy: En
         "cluster_id": cluster.id,
         "raft_id": member.raft_id,
         "removed": removed,
+        "stranded": stranded_volumes(store.view, paths, node_id),
         "services": store.view.count("service"),
         "nodes": store.view.count("node"),
     }

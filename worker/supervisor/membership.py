@@ -116,7 +116,7 @@ class Membership:
             answer = await self._run("pyswarm.manager.member.restore", {**asked.options, "raft_id": _new_raft_id()})
             made = self._made(answer)
             await self._begin(self._first_manager(made, asked, answer["raft_id"], is_new=False), say)
-            told = {key: answer[key] for key in ("node_id", "cluster_id", "services", "nodes", "removed")}
+            told = {key: answer[key] for key in ("node_id", "cluster_id", "services", "nodes", "removed", "stranded")}
             return {**told, "autolock": bool(made.unlock_key)}
 
     async def join(self, asked: requests.Join, say: Say) -> Answer:
@@ -168,7 +168,7 @@ class Membership:
                 remedy=f"This manager is the only one from now on. What it was before is in {self._paths.manager}"
                 "/raft.replaced.",
             )
-            return {"node_id": made["node_id"], "removed": made["removed"]}
+            return {"node_id": made["node_id"], "removed": made["removed"], "stranded": made["stranded"]}
 
     async def readdress(self, asked: requests.Readdress, say: Say) -> Answer:
         """Have this node be found under another address. Containers run on.

@@ -14,7 +14,7 @@ from pyswarm.cli.client.supervisor import ask
 from pyswarm.cli.commands.shared import say, word_in
 from pyswarm.cli.noun import Command
 from pyswarm.cli.settings import Settings, pass_settings
-from pyswarm.cli.view.membership import restored
+from pyswarm.cli.view.membership import restored, stranded_volumes_text
 from pyswarm.proto.addresses import advertise_address, listen_address, machine_addresses
 from pyswarm.proto.backup_facts import BackupFacts
 from pyswarm.proto.backup_file import BackupWriter, new_key, parse_key
@@ -134,4 +134,4 @@ async def _restore(settings: Settings, path: Path, key: str, addresses: Mapping[
         answer["removed"],
         is_autolocked=bool(answer.get("autolock")),
     )
-    click.echo(said)
+    click.echo(said + stranded_volumes_text(answer.get("stranded", ())))

@@ -15,7 +15,7 @@ from pyswarm.cli.flags.types import AVAILABILITY, DURATION
 from pyswarm.cli.flags.values import parse_labels
 from pyswarm.cli.noun import Command
 from pyswarm.cli.settings import Settings, pass_settings
-from pyswarm.cli.view.membership import how_to_unlock, initialized, only_manager
+from pyswarm.cli.view.membership import how_to_unlock, initialized, only_manager, stranded_volumes_text
 from pyswarm.proto.addresses import advertise_address, listen_address, machine_addresses
 from pyswarm.proto.data_path_options import data_path_address, network_settings
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, Locked, SwarmError, Unavailable
@@ -181,7 +181,7 @@ async def _force_new_cluster(settings: Settings, advertise_addr: str, data_path:
         advertise_addr=advertise_addr,
         **data_path,
     )
-    click.echo(only_manager(answer["node_id"], answer["removed"]))
+    click.echo(only_manager(answer["node_id"], answer["removed"]) + stranded_volumes_text(answer.get("stranded", ())))
 
 
 async def _refuse_with_quorum(settings: Settings) -> None:

@@ -1,0 +1,46 @@
+"""Report the services whose volumes are on nodes that a restore or a forced new cluster has removed."""
+
+from typing import Any
+
+from pyswarm.manager.scheduler.home import stays_with_its_data, volumes_of
+from pyswarm.manager.scheduler.volume_locations import data_node, local_volumes, reattach_command
+from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.proto.codec.placeholders import filled_in
+from pyswarm.proto.model.objects import VolumeHome
+from pyswarm.proto.paths import NodePaths
+
+
+def stranded_volumes(snapshot: Snapshot, paths: NodePaths, own_node_id: str) -> list[dict[str, Any]]:
+    """Return, for each removed node, the services that wait for it, their volumes, and the command that ends the wait.
+
+    `is_here` says that this machine has all those volumes; the command then names this node. Only the operator knows
+    whether they are the same data, so nothing is reattached here.
+    """
+    hostnames: dict[str, str] = {}
+    services: dict[str, set[str]] = {}
+    volumes: dict[str, set[str]] = {}
+    for home in snapshot.all(VolumeHome):
+        name, _, slot = home.id.rpartition(".")
+        service = snapshot.service_by_name(name)
+        if service is None or not stays_with_its_data(snapshot, service) or data_node(snapshot, home.node_id):
+            continue
+        template = service.spec.task_template
+        if not volumes_of(template).isdisjoint(home.volumes):
+            hostnames[home.node_id] = home.hostname or home.node_id
+            services.setdefault(home.node_id, set()).add(name)
+            volumes.setdefault(home.node_id, set()).update(local_volumes(template, name, int(slot)))
+    report = []
+    for node_id in sorted(hostnames, key=hostnames.__getitem__):
+        values = {".Node.ID": node_id, ".Node.Hostname": hostnames[node_id]}
+        names = sorted(filled_in(volume, values) for volume in volumes[node_id])
+        is_here = bool(names) and all((paths.volumes / name).is_dir() for name in names)
+        report.append(
+            {
+                "node": hostnames[node_id],
+                "services": sorted(services[node_id]),
+                "volumes": names,
+                "is_here": is_here,
+                "command": reattach_command(node_id, own_node_id if is_here else "NODE"),
+            }
+        )
+    return report
