@@ -15,7 +15,9 @@ TIMEOUT_SECONDS = 5.0
 _FITTING_SECONDS = 30.0
 
 
-async def unmet_needs(control: ControlClient, specs: Sequence[ServiceSpec]) -> Sequence[str]:
+async def unmet_needs(
+    control: ControlClient, specs: Sequence[ServiceSpec], *, only_volumes: bool = False
+) -> Sequence[str]:
     """Return warnings, and none when the managers cannot tell.
 
     An older manager does not know the question. Whatever else keeps one from answering also stops the call that
@@ -25,7 +27,9 @@ async def unmet_needs(control: ControlClient, specs: Sequence[ServiceSpec]) -> S
     if not asked:
         return ()
     stub = cast("needs_pb2_grpc.NeedsAsyncStub", needs_pb2_grpc.NeedsStub(control.channel))
-    request = needs_pb2.ListUnmetNeedsRequest(services=[to_message(spec, types_pb2.ServiceSpec) for spec in asked])
+    request = needs_pb2.ListUnmetNeedsRequest(
+        services=[to_message(spec, types_pb2.ServiceSpec) for spec in asked], only_volumes=only_volumes
+    )
     try:
         return (await stub.ListUnmetNeeds(request, timeout=TIMEOUT_SECONDS)).warnings
     except SwarmError:

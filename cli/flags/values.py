@@ -68,8 +68,8 @@ def parse_mount(text: str) -> Mount:
         "mount",
         {"type", "source", "src", "target", "destination", "dst", "readonly", "ro", "tmpfs-size"}
         | {"volume-nocopy", "volume-driver", "bind-propagation", "volume-subpath", "tmpfs-mode"}
-        | {"bind-recursive", "bind-nonrecursive", "bind-create-src"},
-        flags=frozenset({"readonly", "ro", "volume-nocopy", "bind-nonrecursive", "bind-create-src"}),
+        | {"bind-recursive", "bind-nonrecursive", "bind-create-src", "exclusive"},
+        flags=frozenset({"readonly", "ro", "volume-nocopy", "bind-nonrecursive", "bind-create-src", "exclusive"}),
         pairs=frozenset({"volume-opt", "volume-label"}),
     )
     kind = fields.get("type", "volume")
@@ -88,6 +88,7 @@ def parse_mount(text: str) -> Mount:
         create_source=_is_set(text, fields, "bind-create-src"),
         subpath=fields.get("volume-subpath", ""),
         tmpfs_options=(f"mode={fields['tmpfs-mode']}",) if "tmpfs-mode" in fields else (),
+        exclusive=_is_set(text, fields, "exclusive"),
     )
     recursive = fields.get("bind-recursive", "disabled" if _is_set(text, fields, "bind-nonrecursive") else "enabled")
     return with_service_propagation(with_recursion(mount, recursive), fields.get("bind-propagation", ""))

@@ -18,7 +18,7 @@ from pyswarm.proto.codec.units import format_bytes, format_duration, format_nano
 from pyswarm.proto.model.networks import NetworkReference
 from pyswarm.proto.model.objects import JobStatus, Service
 from pyswarm.proto.model.resources import PIDS_MAX, Resources
-from pyswarm.proto.model.spec import PortConfig, ServiceSpec, UpdateConfig
+from pyswarm.proto.model.spec import Mount, PortConfig, ServiceSpec, UpdateConfig
 from pyswarm.proto.model.states import PlacementStrategy, UpdateState, VolumePolicy
 
 SERVICE_COLUMNS = (
@@ -130,7 +130,7 @@ def service_pretty(service: Service, *, now: float) -> str:
         ),
         ("Secrets", [f"{s.path}  {s.secret_name}" for s in container.secrets]),
         ("Configs", [f"{c.path}  {c.config_name}" for c in container.configs]),
-        ("Mounts", [_mount(m.target, m.source, m.type.name.lower(), m.read_only) for m in container.mounts]),
+        ("Mounts", [_mount(mount) for mount in container.mounts]),
         (
             "Resources",
             {
@@ -233,5 +233,7 @@ def _processes(count: int) -> str:
     return f"{count} processes" if count < PIDS_MAX else "any number of processes"
 
 
-def _mount(target: str, source: str, kind: str, read_only: bool) -> str:
-    return f"{target} from {kind}{f' {source}' if source else ''}{' (read-only)' if read_only else ''}"
+def _mount(mount: Mount) -> str:
+    source = f" {mount.source}" if mount.source else ""
+    access = " (read-only)" if mount.read_only else " (exclusive)" if mount.exclusive else ""
+    return f"{mount.target} from {mount.type.name.lower()}{source}{access}"

@@ -11,6 +11,7 @@ from typing import Any
 
 from pyswarm.manager.explain.needs import NODES_ASKED_MAX, Answers, Inquiry, inquiries, paths_by_node, warnings_of
 from pyswarm.manager.explain.powers import Places
+from pyswarm.manager.explain.volume_warnings import volume_warnings
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.store import Store
 from pyswarm.proto.codec.messages import from_message
@@ -91,11 +92,15 @@ class NeedsServicer(needs_pb2_grpc.NeedsServicer):
 
     async def ListUnmetNeeds(self, request: pb.ListUnmetNeedsRequest, context: Any) -> pb.ListUnmetNeedsResponse:
         specs, seen = _valid(request.services), self._store.view
+        of_volumes = await asyncio.to_thread(volume_warnings, seen, specs)
+        if request.only_volumes:
+            return pb.ListUnmetNeedsResponse(warnings=of_volumes)
         # It may look at thousands of nodes for each service: nothing to keep the event loop waiting for.
         wanted = await asyncio.to_thread(inquiries, specs, seen.nodes())
         answers = await self._questions.ask(wanted)
         of_paths = [text for each in wanted for text in warnings_of(each, answers)]
-        return pb.ListUnmetNeedsResponse(warnings=[*await asyncio.to_thread(_not_allowed, specs, seen), *of_paths])
+        not_allowed = await asyncio.to_thread(_not_allowed, specs, seen)
+        return pb.ListUnmetNeedsResponse(warnings=[*not_allowed, *of_paths, *of_volumes])
 
     async def ListPassedOver(self, request: pb.ListPassedOverRequest, context: Any) -> pb.ListPassedOverResponse:
         found = await asyncio.to_thread(_passed_over, _valid(request.services), self._store.view)

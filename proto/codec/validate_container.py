@@ -126,6 +126,16 @@ def _option_problems(mount: Mount) -> Iterator[Problem]:
         if has_options and mount.type is not kind:
             name = kind.name.lower()
             yield Problem(f"the mount at {mount.target} has options of a {name} mount", f"Use type={name}.")
+    if mount.exclusive and not mount.source:
+        yield Problem(
+            f"the mount at {mount.target} cannot be exclusive: no other task can mount it",
+            "Name a volume or a host path as its source, or remove exclusive.",
+        )
+    if mount.exclusive and mount.read_only:
+        yield Problem(
+            f"the mount at {mount.target} is both read-only and exclusive",
+            "Remove exclusive: it only limits tasks that write, and read-only mounts never wait.",
+        )
     if mount.propagation and mount.propagation not in PROPAGATIONS:
         yield Problem(f"invalid propagation mode: {mount.propagation}", f"Use {', '.join(PROPAGATIONS)}.")
     if mount.subpath.startswith("/") or ".." in mount.subpath.split("/") or "\0" in mount.subpath:

@@ -5,6 +5,7 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 import click
+from msgspec.structs import replace
 
 from pyswarm.cli.client.control import ControlClient, connect
 from pyswarm.cli.client.needs import unmet_needs
@@ -133,8 +134,9 @@ async def _write(
     if when != NEVER:
         before = {service.spec.name: service.spec.task_template.container_spec.image}
         (spec,) = await pin_images(settings, client, [spec], before=before, when=when)
-    if spec.task_template != service.spec.task_template:
-        warn_of(await unmet_needs(client, [spec]))
+    if replace(spec, labels=service.spec.labels) != service.spec:
+        # More replicas or another order change who writes a volume, but not what a task needs of its node.
+        warn_of(await unmet_needs(client, [spec], only_volumes=spec.task_template == service.spec.task_template))
     goal = await _goal(client, service, detach=detach)
     await client.update_service(service, spec)
     return goal

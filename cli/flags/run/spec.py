@@ -51,6 +51,11 @@ def new_container(flags: Flags, image: str, command: Sequence[str], caller: Call
         replace(mount, source=_from_here(mount.source, caller)) if mount.type is MountType.BIND else mount
         for mount in map(parse_mount, flags["mount"])
     ]
+    if any(mount.exclusive for mount in more):
+        raise InvalidArgument(
+            "the mount option exclusive is only supported for services",
+            remedy="Remove it, or run the container as a service: `pyswarm service create`.",
+        )
     inner = replace(spec.container_spec, mounts=(*spec.container_spec.mounts, *more))
     return replace(spec, container_spec=inner, as_sent=""), warnings
 

@@ -28,16 +28,18 @@ from pyswarm.proto.codec.docker.image_login import login_of
 from pyswarm.proto.codec.messages import NOT_UNDERSTOOD, from_message, to_message
 from pyswarm.proto.codec.validate import validate_service_spec
 from pyswarm.proto.entropy import SYSTEM_ENTROPY
-from pyswarm.proto.errors import AlreadyExists, InvalidArgument
+from pyswarm.proto.errors import AlreadyExists, InvalidArgument, SwarmError
 from pyswarm.proto.model.objects import Network, Service
 from pyswarm.proto.model.spec import ServiceSpec
 from pyswarm.proto.model.states import UpdateState
 from pyswarm.proto.v1 import control_pb2 as pb
-from pyswarm.proto.v1 import runtime_pb2, types_pb2
+from pyswarm.proto.v1 import needs_pb2, needs_pb2_grpc, runtime_pb2, types_pb2
 
 routes = Routes()
 
 W = TypeVar("W", pb.CreateServiceRequest, pb.UpdateServiceRequest)
+
+_WARNINGS_SECONDS: Final = 5.0
 
 _LOGIN_STAYS: Final = (
     "the registry login is not handed on to the nodes: each pulls with its own, which `pyswarm login` gives it"
@@ -79,6 +81,7 @@ async def create(request: Request) -> Answer:
         spec = replace(spec, name=spec.name or f"service_{SYSTEM_ENTROPY.new_id()[:8]}")
         validate_service_spec(spec)
         spec, notes = await with_clusters_image(request.node, spec, _login(request))
+        notes += await _volume_warnings(request, spec)
         try:
             made = await _write(control.CreateService, pb.CreateServiceRequest(), spec, said)
         except AlreadyExists as error:
@@ -107,6 +110,7 @@ async def update(request: Request) -> Answer:
         before = service.spec.task_template.container_spec.image
         spec, notes = await with_clusters_image(request.node, spec, _login(request), before=before)
         if spec != service.spec:
+            notes += await _volume_warnings(request, spec)
             await _write(control.UpdateService, asked, spec, said)
         elif service.update_status.state in (UpdateState.PAUSED, UpdateState.ROLLBACK_PAUSED):
             # That is how Docker has a paused update go on.
@@ -137,6 +141,19 @@ async def _write(
     # A manager of the first release leads, and has written nothing.
     asked.ClearField("as_sent")
     return await call(asked)
+
+
+async def _volume_warnings(request: Request, spec: ServiceSpec) -> list[str]:
+    """Return none if the managers cannot tell: they are older, or the write that follows fails and says why."""
+    if not spec.task_template.container_spec.mounts:
+        return []
+    channel = request.node.channel(request.node.paths.manager_socket)
+    stub = needs_pb2_grpc.NeedsStub(channel)
+    asked = needs_pb2.ListUnmetNeedsRequest(services=[to_message(spec, types_pb2.ServiceSpec)], only_volumes=True)
+    try:
+        return list((await stub.ListUnmetNeeds(asked, timeout=_WARNINGS_SECONDS)).warnings)
+    except SwarmError:
+        return []
 
 
 def _warnings(request: Request, said: Reading) -> list[str]:

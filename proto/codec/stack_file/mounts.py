@@ -14,9 +14,9 @@ from pyswarm.proto.codec.stack_file.payloads import mode_of
 from pyswarm.proto.codec.stack_file.reader import Section, did_you_mean
 from pyswarm.proto.codec.stack_file.surroundings import one_or_many
 from pyswarm.proto.codec.stack_file.vocabulary import BIND, MOUNT, TMPFS, VOLUME_OPTIONS
-from pyswarm.proto.codec.stack_file.volumes import Volumes
+from pyswarm.proto.codec.stack_file.volumes import EXCLUSIVE_KEY, DeclaredVolume, Volumes
 from pyswarm.proto.errors import InvalidArgument, InvalidStackFile
-from pyswarm.proto.model.spec import Mount, VolumeSpec
+from pyswarm.proto.model.spec import Mount
 from pyswarm.proto.model.states import MountType
 
 T = TypeVar("T")
@@ -98,11 +98,11 @@ def _long_mount(mount: Section, sources: Sources, warnings: list[str]) -> Mount:
     place = mount.place if source_node is None else source_node.place
     if isinstance(source_node, Scalar):
         _check_source(place, f"{mount.path}.source", source_node, len(source_node.text))
-    volume = None
+    volume, is_exclusive = None, False
     if mount_type is MountType.BIND:
         source = _directory(place, mount.path, source, sources)
     elif source:
-        source, volume = _named(place, mount.path, source, sources.volumes)
+        source, volume, is_exclusive = _named(place, mount.path, source, sources.volumes)
     mode = mode_of(tmpfs, _TMPFS_MODE)
     found = Mount(
         type=mount_type,
@@ -115,6 +115,8 @@ def _long_mount(mount: Section, sources: Sources, warnings: list[str]) -> Mount:
         create_source=_creates_source(bind, warnings),
         subpath=options.text("subpath"),
         tmpfs_options=() if mode == _TMPFS_MODE else (f"mode={mode:o}",),
+        exclusive=(is_exclusive and not mount.flag("read_only"))
+        or any(section.flag(EXCLUSIVE_KEY) for section in (mount, options, bind)),
     )
     found = _argument(
         bind.place, bind.name("recursive"), partial(with_recursion, found), bind.text("recursive", "enabled")
@@ -150,11 +152,11 @@ def _short_mount(service: Section, node: Node, sources: Sources, warnings: list[
             warnings.append(f'{node.place}: {path}: option "{option}" is ignored: it has no effect in a cluster')
         elif option not in ("ro", "rw", "nocopy", *PROPAGATIONS):
             raise failure(node.place, f'{path}: option "{option}" is not supported', "Use ro, rw, nocopy or rslave.")
-    is_directory, volume = source.startswith(("/", ".", "~")), None
+    is_directory, volume, is_exclusive = source.startswith(("/", ".", "~")), None, False
     if is_directory:
         source = _directory(node.place, path, source, sources)
     elif source:
-        source, volume = _named(node.place, path, source, sources.volumes)
+        source, volume, is_exclusive = _named(node.place, path, source, sources.volumes)
     found = Mount(
         type=MountType.BIND if is_directory else MountType.VOLUME,
         source=source,
@@ -162,6 +164,7 @@ def _short_mount(service: Section, node: Node, sources: Sources, warnings: list[
         read_only="ro" in options,
         no_copy="nocopy" in options,
         volume=volume,
+        exclusive=is_exclusive and "ro" not in options,
     )
     return with_service_propagation(
         found, max((each for each in options if each in PROPAGATIONS), key=_reach, default="")
@@ -184,7 +187,7 @@ def _check_source(place: Place, path: str, written: Scalar, length: int) -> None
         raise failure(place, f'{path}: "{written.text}" has an empty source', "Name a volume or a directory before it.")
 
 
-def _named(place: Place, path: str, key: str, volumes: Volumes) -> tuple[str, VolumeSpec | None]:
+def _named(place: Place, path: str, key: str, volumes: Volumes) -> DeclaredVolume:
     if key not in volumes:
         remedy = did_you_mean(key, volumes) if volumes else f"List it at the top of the file: `volumes: {{{key}: }}`."
         raise failure(place, f'{path}: the file has no volume "{key}"', remedy)

@@ -15,8 +15,14 @@ from pyswarm.proto.codec.volume_options import LOCAL, volume_problems
 from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.model.spec import VolumeSpec
 
-Volumes = Mapping[str, tuple[str, VolumeSpec | None]]
-"""The name on the nodes and what is asked of the volume there, by the keys in the file."""
+EXCLUSIVE_KEY = "x-exclusive"
+"""Makes a mount, or all writable mounts of a volume, exclusive. Docker ignores keys that begin with `x-`."""
+
+DeclaredVolume = tuple[str, VolumeSpec | None, bool]
+"""The name on the nodes, what is asked of the volume there, and whether it is exclusive."""
+
+Volumes = Mapping[str, DeclaredVolume]
+"""By the keys in the file."""
 
 
 def volumes_of(top: Section, *, stack: str, warnings: list[str]) -> Volumes:
@@ -25,7 +31,7 @@ def volumes_of(top: Section, *, stack: str, warnings: list[str]) -> Volumes:
     return {key: _volume(section, key, stack, warnings) for key in section.table.entries}
 
 
-def _volume(section: Section, key: str, stack: str, warnings: list[str]) -> tuple[str, VolumeSpec | None]:
+def _volume(section: Section, key: str, stack: str, warnings: list[str]) -> DeclaredVolume:
     entry = section.section(key)
     entry.check_keys(VOLUME, warnings)
     is_external = isinstance(entry.get("external"), Table) or entry.flag("external")
@@ -39,9 +45,9 @@ def _volume(section: Section, key: str, stack: str, warnings: list[str]) -> tupl
             raise failure(section.table.keys[key], f"{entry.path}: {error.message}", error.remedy) from error
     if is_external:
         _check_external(entry, warnings)
-        return name, None
+        return name, None, entry.flag(EXCLUSIVE_KEY)
     spec = _spec(entry)
-    return name, None if spec == VolumeSpec() else spec
+    return name, None if spec == VolumeSpec() else spec, entry.flag(EXCLUSIVE_KEY)
 
 
 def _check_external(entry: Section, warnings: list[str]) -> None:

@@ -23,6 +23,7 @@ _OURS_IN_TEMPLATES: Final = (
         f"ContainerSpec.{name}"
         for name in ("Readiness", "PreStop", "DrainDelay", "Domainname", "Confinement", "Tuning")
     ),
+    "ContainerSpec.Mounts.Exclusive",
     *(f"Placement.{name}" for name in ("Affinities", "Strategy", "Priority")),
     "RestartPolicy.MaxDelay",
 )

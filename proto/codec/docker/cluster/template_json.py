@@ -173,7 +173,12 @@ def _mount(mount: Mount) -> Json:
     }
     place = {"Type": mount.type.name.lower(), "Source": mount.source, "Target": mount.target}
     return without_empty(
-        {**place, "ReadOnly": mount.read_only, **{name: without_empty(each) for name, each in options.items()}}
+        {
+            **place,
+            "ReadOnly": mount.read_only,
+            "Exclusive": mount.exclusive,
+            **{name: without_empty(each) for name, each in options.items()},
+        }
     )
 
 
