@@ -157,15 +157,11 @@ class TaskController:
             case Step.PREPARE:
                 await self._prepare()
             case Step.START:
-<<<<<<< HEAD
-                await self._start(checks)
-=======
                 if reason := self._at.acquire_mounts(self.task_id, self._woken.set):
                     if self.status.err != reason:
                         self._note(self._record.state, self.status.message, reason)
                     return False
-                await self._start(is_gated=checks.exist)
->>>>>>> 7439bac1 (wip2)
+                await self._start(checks)
             case Step.RUN:
                 await self._open()
                 self._note(TaskState.RUNNING, "started" + self._remark)

@@ -25,10 +25,7 @@ class Workplace(Struct, frozen=True):
     clock: Clock
     node_id: str
     node: NodeDescription
-<<<<<<< HEAD
     waiting: set[WaitReporter] = field(default_factory=set)
     """The reporters of all tasks that are waiting for something now."""
-=======
     acquire_mounts: Callable[[str, Callable[[], None]], str] = lambda _task_id, _wake: ""
     """`WriterGuard.acquire`: returns why a task may not start its container yet, or ""."""
->>>>>>> 7439bac1 (wip2)
