@@ -3,29 +3,31 @@
 from collections.abc import Callable, Sequence
 
 from pyswarm.cli.client.control import ControlClient
-from pyswarm.cli.progress.waiting import wait_until
+from pyswarm.cli.progress.waiting import Remaining, wait_until
 from pyswarm.cli.records import TaskList
 from pyswarm.cli.view.tasks import task_name
+from pyswarm.proto.codec.task_waits import reported_wait, wait_reason
 from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.proto.model.objects import Task
 from pyswarm.proto.model.states import Availability, NodeState, TaskState
 
 Say = Callable[[str], None]
 
+STOP_SLACK_SECONDS = 60.0
+"""How long a node may take to stop a task, beyond the task's own drain delay and stop grace period."""
+
+MOVE_SECONDS_MAX = 600.0
+"""Managers give a move up after half of this, so it is reached only if they fail to."""
+
 
 async def until_left(client: ControlClient, node_id: str, *, say: Say) -> None:
     """Return once no task is left on a drained node; tell how many there are, and what the rest waits for.
 
-    Raises FailedPrecondition when the node is made active again meanwhile.
+    Raises FailedPrecondition when the node is made active again meanwhile, or does not stop its tasks in time.
     """
-    told: set[str] = set()
+    tell = _without_repeats(say)
 
-    def tell(text: str) -> None:
-        if text not in told:
-            told.add(text)
-            say(text)
-
-    async def is_left() -> bool:
+    async def is_left() -> Remaining | None:
         node = await client.node(node_id)
         name = node.description.hostname or node.id
         if node.spec.availability is not Availability.DRAIN:
@@ -34,12 +36,13 @@ async def until_left(client: ControlClient, node_id: str, *, say: Say) -> None:
             )
         if node.status.state in (NodeState.DOWN, NodeState.DISCONNECTED):
             say(f"node {name} is {node.status.state.name.lower()}: its tasks have been replaced")
-            return True
-        left = _held(await client.tasks(node_ids=[node_id]))
+            return None
+        listed = await client.tasks(node_ids=[node_id])
+        left = _held(listed)
         tell(f"{name}: {len(left)} task{'' if len(left) == 1 else 's'} left" if left else f"{name}: no task is left")
         for line in await _waiting_for(client, left):
             tell(line)
-        return not left
+        return _not_stopped(listed, left, node.spec.drain_timeout_seconds)
 
     await wait_until(client, is_left, kinds=("task", "node"))
 
@@ -49,35 +52,76 @@ async def until_moved(client: ControlClient, task_ids: Sequence[str], *, say: Sa
 
     Raises FailedPrecondition when some could not be moved in time and stay where they are.
     """
-    told: set[int] = set()
+    tell = _without_repeats(say)
 
-    async def are_moved() -> bool:
+    async def are_moved() -> Remaining | None:
         found = [t for t in (await client.tasks(ids=task_ids)).tasks if t.id in task_ids]
         moving = [t for t in found if t.is_live and t.move is not None]
-        if len(moving) not in told:
-            told.add(len(moving))
-            say(f"{len(task_ids) - len(moving)} of {len(task_ids)} tasks moved")
+        tell(f"{len(task_ids) - len(moving)} of {len(task_ids)} tasks moved")
+        reasons = await _waiting_for(client, moving)
+        for line in reasons:
+            tell(line)
         if moving:
-            return False
+            error = FailedPrecondition(
+                "; ".join([f"no task has been moved for {MOVE_SECONDS_MAX:g} s", *reasons[:1]]),
+                remedy=f"`pyswarm why {moving[0].id[:12]}` says more.",
+            )
+            return Remaining(len(moving), MOVE_SECONDS_MAX, error)
         stayed = [t for t in found if t.is_live]
         if stayed:
             raise FailedPrecondition(
                 f"{len(stayed)} tasks could not be moved in time and stay where they are",
                 remedy=f"`pyswarm why {stayed[0].id[:12]}` says more.",
             )
-        return True
+        return None
 
     await wait_until(client, are_moved, kinds=("task",))
 
 
-async def until_ended(client: ControlClient, task_ids: Sequence[str]) -> None:
-    """Return once none of these tasks has a container any more."""
+async def until_ended(client: ControlClient, task_ids: Sequence[str], *, say: Say) -> None:
+    """Return once none of these tasks has a container any more. Raises FailedPrecondition if one does not stop."""
+    tell = _without_repeats(say)
 
-    async def are_over() -> bool:
-        return not _held(await client.tasks(ids=task_ids))
+    async def are_over() -> Remaining | None:
+        listed = await client.tasks(ids=task_ids)
+        left = _held(listed)
+        for line in _reason_lines(listed, left):
+            tell(line)
+        return _not_stopped(listed, left, 0.0)
 
     if task_ids:
         await wait_until(client, are_over, kinds=("task",))
+
+
+def _without_repeats(say: Say) -> Say:
+    printed: set[str] = set()
+
+    def say_once(text: str) -> None:
+        if text not in printed:
+            printed.add(text)
+            say(text)
+
+    return say_once
+
+
+def _not_stopped(listed: TaskList, left: Sequence[Task], extra_seconds: float) -> Remaining | None:
+    """Return how long these tasks may take to stop, and the error if none does; None if there are none."""
+    if not left:
+        return None
+    revisions = (listed.revisions.get(task.revision_id) for task in left)
+    specs = [revision.task_template.container_spec for revision in revisions if revision is not None]
+    longest = max((spec.drain_delay_seconds + spec.stop_grace_period_seconds for spec in specs), default=0.0)
+    limit, task = extra_seconds + longest + STOP_SLACK_SECONDS, left[0]
+    others = f" (and {len(left) - 1} more)" if left[1:] else ""
+    node = listed.hostname(task.node_id)
+    reason = task.status.err or wait_reason(task) or "it has not been told to stop yet"
+    if (holder := listed.nodes.get(task.node_id)) is not None and holder.status.state is not NodeState.READY:
+        reason = f"the node is {holder.status.state.name.lower()}"
+    error = FailedPrecondition(
+        f"task {task_name(task, listed)}{others} has not stopped on node {node} within {limit:g} s: {reason}",
+        remedy=f"The cluster keeps trying: see `pyswarm why {node}`.",
+    )
+    return Remaining(len(left), limit, error)
 
 
 def _held(listed: TaskList) -> list[Task]:
@@ -85,11 +129,15 @@ def _held(listed: TaskList) -> list[Task]:
 
 
 async def _waiting_for(client: ControlClient, left: Sequence[Task]) -> list[str]:
-    """Return what the tasks in their place wait for."""
+    """Return what these tasks, and those in their place, wait for."""
     if not left:
         return []
     listed = await client.tasks(service_ids=sorted({t.service_id for t in left}))
     slots = {(t.service_id, t.slot) for t in left}
-    others = [t for t in listed.tasks if (t.service_id, t.slot) in slots and t.is_live]
-    waiting = [t for t in others if t.state < TaskState.ASSIGNED and t.status.err]
-    return [f"{task_name(t, listed)} waits: {t.status.err}" for t in waiting]
+    return _reason_lines(listed, [t for t in listed.tasks if (t.service_id, t.slot) in slots])
+
+
+def _reason_lines(listed: TaskList, tasks: Sequence[Task]) -> list[str]:
+    """Return the errors of tasks that have not ended, and the waits that their nodes have reported as lasting."""
+    reasons = ((t, t.status.err or reported_wait(t)) for t in tasks if not t.state.is_terminal)
+    return [f"{task_name(task, listed)} waits: {reason}" for task, reason in reasons if reason]

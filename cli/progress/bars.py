@@ -1,5 +1,6 @@
 """Progress → text: bars for a terminal, a line per news for anything else (pure)."""
 
+from collections import Counter
 from collections.abc import Mapping, Sequence
 
 from pyswarm.cli.progress.convergence import Convergence, ServiceProgress, Slot
@@ -7,6 +8,9 @@ from pyswarm.proto.model.states import TaskState
 
 SLOTS_SHOWN_MAX = 20
 """Beyond that many slots only the sum is shown, as Docker does."""
+
+WAITS_SHOWN_MAX = 5
+"""Different wait reasons that are shown at once where slots are not shown one by one."""
 
 _BAR = 50
 _STEPS: Mapping[TaskState, int] = {
@@ -27,7 +31,7 @@ def bars(progresses: Sequence[ServiceProgress], *, width: int, height: int) -> l
     """Return the lines to show on a terminal of that size; never more lines or wider ones than it has."""
     with_slots = [line for progress in progresses for line in _block(progress, len(progresses) > 1)]
     if len(with_slots) >= height:
-        with_slots = [_overall(progress, len(progresses) > 1) for progress in progresses][: height - 1]
+        with_slots = [_summary(progress, len(progresses) > 1) for progress in progresses][: height - 1]
     return [line[: width - 1] for line in with_slots]
 
 
@@ -41,6 +45,9 @@ def news(before: ServiceProgress | None, now: ServiceProgress) -> list[str]:
         if slot.error and slot.error not in errors:
             errors.add(slot.error)
             lines.append(f"{now.name}.{slot.name}: {slot.error}")
+    earlier = {slot.wait for slot in before.slots} if before is not None else set()
+    waits = {slot.wait: slot.name for slot in reversed(now.slots) if slot.wait and slot.wait not in earlier}
+    lines += [f"{now.name}.{name}: {wait}" for wait, name in reversed(waits.items())][:WAITS_SHOWN_MAX]
     if now.outcome is Convergence.CONVERGED:
         is_news = before is None or before.outcome is not Convergence.CONVERGED
         lines += [f"verify: {now.note}"] if is_news else []
@@ -59,11 +66,23 @@ def _block(progress: ServiceProgress, is_named: bool) -> list[str]:
     lines = [_overall(progress, is_named)]
     if progress.desired <= SLOTS_SHOWN_MAX and len(progress.slots) <= SLOTS_SHOWN_MAX:
         lines += [_slot_line(slot, progress.desired) for slot in progress.slots]
+    else:
+        lines += _common_reasons(progress, WAITS_SHOWN_MAX)
     if progress.outcome is Convergence.CONVERGED:
         lines.append(f"verify: {progress.note}")
     elif progress.note:
         lines.append(progress.note)
     return lines
+
+
+def _summary(progress: ServiceProgress, is_named: bool) -> str:
+    reasons = _common_reasons(progress, 1) or [progress.note] * (progress.outcome is Convergence.WORKING)
+    return "; ".join(filter(None, (_overall(progress, is_named), *reasons)))
+
+
+def _common_reasons(progress: ServiceProgress, count: int) -> list[str]:
+    reasons = Counter(reason for slot in progress.slots if (reason := slot.error or slot.wait))
+    return [f"{tasks} of them: {reason}" for reason, tasks in reasons.most_common(count)]
 
 
 def _overall(progress: ServiceProgress, is_named: bool) -> str:
@@ -74,8 +93,8 @@ def _overall(progress: ServiceProgress, is_named: bool) -> str:
 def _slot_line(slot: Slot, desired: int) -> str:
     name = f"{slot.name}/{desired}" if slot.name.isdigit() else slot.name[:25]
     state = "waiting" if slot.state is None else slot.state.name.lower()
-    if slot.error:
-        return f"{name}: {state:<9} {slot.error}"
+    if reasons := "; ".join(filter(None, (slot.error, slot.wait))):
+        return f"{name}: {state:<9} {reasons}"
     filled = _BAR * _STEPS.get(slot.state or TaskState.NEW, 0) // _STEPS_MAX
     bar = "=" * max(0, filled - 1) + (">" if filled else "")
     return f"{name}: {state:<9} [{bar:<{_BAR}}]"

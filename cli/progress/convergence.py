@@ -3,7 +3,8 @@
 Pure: `judge` maps (goal, observation, memory, now) to a verdict, which tells when to look again even if no event
 comes. Converged means: as many tasks of the newest version run as are wanted, no update is under way, and so it
 stayed for the update's monitor period. Waiting for ever helps nobody, so it gives up, with the reason, on tasks
-that keep failing, on tasks that no node can take, and on updates that were paused or rolled back.
+that keep failing, on tasks that no node can take, and on updates that were paused or rolled back. What merely does not
+advance is left to `deadline.py`.
 """
 
 from collections import defaultdict
@@ -45,6 +46,7 @@ class Observation(Struct, frozen=True):
     desired: int = 0
     tasks: tuple[Task, ...] = ()
     hostnames: Mapping[str, str] = {}
+    lost_node_ids: frozenset[str] = frozenset()
 
 
 class Memory(Struct, frozen=True):
@@ -61,12 +63,13 @@ class Convergence(Enum):
 
 
 class Slot(Struct, frozen=True):
-    """What one slot does now; `state` is None while it has no task."""
+    """What one slot does now; `state` is None while it has no task. `wait` is what it is waiting for, and no error."""
 
     name: str
     state: TaskState | None
     is_done: bool
     error: str = ""
+    wait: str = ""
 
 
 class ServiceProgress(Struct, frozen=True):
@@ -132,7 +135,7 @@ def judge(goal: Goal, seen: Observation, memory: Memory, now: float) -> Finding:
 
 
 def _judge_held(progress: ServiceProgress, hold: Hold, memory: Memory, now: float) -> Finding:
-    """It starts once the services are there that it depends on, however long they take, or never."""
+    """It starts once the services are there that it depends on, or never."""
     if not hold.remedy:
         return Finding(_with(progress, hold.why), Memory())
     since = now if memory.unplaced_since is None else memory.unplaced_since
@@ -190,7 +193,9 @@ def _judge_job(goal: Goal, service: Service, seen: Observation, memory: Memory, 
         return _failed(progress, f"the job failed: {status.message}", _remedy(goal.name))
     if status.state is JobState.COMPLETE:
         return Finding(_with(progress, "job complete", Convergence.CONVERGED), Memory())
-    if (unplaced := _unplaced(seen)) is not None:
+    # A task that has no room now may get that of one which is running.
+    is_busy = any(task.is_live and task.state >= TaskState.ASSIGNED for task in seen.tasks)
+    if not is_busy and (unplaced := _unplaced(seen)) is not None:
         return _wait_for_a_node(progress, unplaced, memory, now, goal)
     return Finding(progress, Memory())
 
@@ -199,7 +204,7 @@ def _job_slots(service: Service, seen: Observation) -> tuple[Slot, ...]:
     by_slot: dict[str, list[Task]] = defaultdict(list)
     for task in seen.tasks:
         if task.job_iteration == service.job_status.iteration:
-            by_slot[_slot_name(task, seen)].append(task)
+            by_slot[slot_name(task, seen)].append(task)
     found = []
     for name in sorted(by_slot, key=natural):
         tasks = sorted(by_slot[name], key=lambda t: (t.created_at, t.id))
@@ -219,14 +224,16 @@ def _slots(service: Service, seen: Observation, goal: Goal, *, is_updated: bool)
     """
     by_slot: dict[str, list[Task]] = defaultdict(list)
     for task in seen.tasks:
-        by_slot[_slot_name(task, seen)].append(task)
+        by_slot[slot_name(task, seen)].append(task)
     found = []
     for name in sorted(by_slot, key=natural):
         tasks = sorted(by_slot[name], key=lambda t: (t.spec_version, t.created_at, t.id))
         wanted = [task for task in tasks if task.is_wanted]
         newest = wanted[-1] if wanted else tasks[-1]
         news = [newest, *(t for t in reversed(tasks) if t.id not in goal.dead_before)]
-        error = next((task_error(t) for t in news if task_error(t)), "")
+        # It is expected that a task has no room until its predecessor has stopped.
+        is_queued = newest.state is TaskState.PENDING and any(is_stopping(task, seen) for task in tasks)
+        error = next((task_error(t) for t in news if task_error(t) and not (is_queued and t is newest)), "")
         if wanted:
             is_current = newest.spec_version == service.spec_version or is_updated
             is_done = is_current and newest.state is TaskState.RUNNING and newest.desired_state is TaskState.RUNNING
@@ -236,8 +243,14 @@ def _slots(service: Service, seen: Observation, goal: Goal, *, is_updated: bool)
     return tuple(found)
 
 
-def _slot_name(task: Task, seen: Observation) -> str:
+def slot_name(task: Task, seen: Observation) -> str:
     return str(task.slot) if task.slot else seen.hostnames.get(task.node_id, task.node_id)
+
+
+def is_stopping(task: Task, seen: Observation) -> bool:
+    """Whether a task was told to stop and still holds its place on a node that can be expected to stop it."""
+    is_on_node = TaskState.ASSIGNED <= task.state <= TaskState.RUNNING
+    return not task.is_wanted and is_on_node and task.node_id not in seen.lost_node_ids
 
 
 def _has_finished(service: Service, task: Task) -> bool:
@@ -288,8 +301,10 @@ def _task_failure(service: Service, seen: Observation, goal: Goal, slots: Sequen
         ends.add(TaskState.COMPLETE)
     failures: dict[str, list[Task]] = defaultdict(list)
     for task in seen.tasks:
+        if task.status.node_condition:
+            continue  # its node was at fault, and the restart policy does not apply
         if task.state in ends and task.spec_version == service.spec_version and task.id not in goal.dead_before:
-            failures[_slot_name(task, seen)].append(task)
+            failures[slot_name(task, seen)].append(task)
     done = {slot.name for slot in slots if slot.is_done}
     for name in sorted(failures, key=natural):
         tasks = failures[name]
@@ -310,6 +325,8 @@ def _end_of(task: Task) -> str:
 
 def _unplaced(seen: Observation) -> str | None:
     """Return why some task fits on no node, or None when every task has one or may still get one."""
+    if any(is_stopping(task, seen) for task in seen.tasks):
+        return None
     for task in seen.tasks:
         if task.is_wanted and task.state is TaskState.PENDING and not task.node_id and task.status.err:
             return task.status.err

@@ -10,11 +10,13 @@ from contextlib import suppress
 
 from pyswarm.cli.client.control import ControlClient
 from pyswarm.cli.progress.convergence import Convergence, Goal, Memory, Observation, ServiceProgress, judge
+from pyswarm.cli.progress.deadline import Clocks, apply_deadline
 from pyswarm.cli.progress.reporter import Reporter
 from pyswarm.cli.records import ServiceRow
 from pyswarm.proto.clock import SYSTEM_CLOCK
 from pyswarm.proto.errors import FailedPrecondition, NotFound, SwarmError, Unavailable
 from pyswarm.proto.model.objects import Task
+from pyswarm.proto.model.states import NodeState
 from pyswarm.proto.rpc.patience import Patience
 
 READ_GAP_SECONDS = 0.1
@@ -50,6 +52,7 @@ class _Follower:
         self._reporter = reporter
         self._stack = stack
         self._memories = {goal.service_id: Memory() for goal in goals}
+        self._clocks: dict[str, Clocks | None] = dict.fromkeys(self._memories)
         self._patience = Patience()
 
     async def run(self) -> None:
@@ -96,8 +99,13 @@ class _Follower:
         self._patience.answered()
         now = SYSTEM_CLOCK.monotonic()
         verdicts = [judge(goal, seen[goal.service_id], self._memories[goal.service_id], now) for goal in self._goals]
-        for goal, verdict in zip(self._goals, verdicts, strict=True):
-            self._memories[goal.service_id] = verdict.memory
+        unfinished = frozenset(v.progress.name for v in verdicts if v.progress.outcome is Convergence.WORKING)
+        for index, goal in enumerate(self._goals):
+            key = goal.service_id
+            self._memories[key] = verdicts[index].memory
+            verdicts[index], self._clocks[key] = apply_deadline(
+                verdicts[index], seen[key], self._clocks[key], now, unfinished=unfinished
+            )
         moments = [verdict.look_again_at for verdict in verdicts if verdict.look_again_at is not None]
         return [verdict.progress for verdict in verdicts], min(moments, default=None)
 
@@ -144,8 +152,10 @@ async def observe(client: ControlClient, goals: Sequence[Goal], stack: str) -> d
     for task in listed.tasks if listed else ():
         tasks.setdefault(task.service_id, []).append(task)
     hostnames = {node.id: node.description.hostname or node.id for node in listed.nodes.values()} if listed else {}
+    nodes = listed.nodes.values() if listed else ()
+    lost = frozenset(node.id for node in nodes if node.status.state in (NodeState.DOWN, NodeState.DISCONNECTED))
     return {
-        goal.service_id: Observation(row.service, row.desired, tuple(tasks.get(goal.service_id, ())), hostnames)
+        goal.service_id: Observation(row.service, row.desired, tuple(tasks.get(goal.service_id, ())), hostnames, lost)
         if (row := services.get(goal.service_id)) is not None
         else Observation(None)
         for goal in goals

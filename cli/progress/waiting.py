@@ -6,24 +6,54 @@ A lost connection is opened again, with backoff, until a deadline.
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 
+from msgspec import Struct
+
 from pyswarm.cli.client.control import ControlClient
-from pyswarm.proto.errors import Unavailable
+from pyswarm.proto.errors import SwarmError, Unavailable
 from pyswarm.proto.rpc.patience import Patience
 
 LOOK_GAP_SECONDS = 0.2
 """Least time between two looks, so that a burst of commits does not become a burst of reads."""
 
 
-async def wait_until(client: ControlClient, holds: Callable[[], Awaitable[bool]], *, kinds: Sequence[str]) -> None:
-    """Return once `holds()`. Raises Unavailable when no manager answers for too long."""
+class Remaining(Struct, frozen=True):
+    """What is still to happen. `error` is raised when `count` does not fall for `limit_seconds`; None: never."""
+
+    count: int
+    limit_seconds: float | None
+    error: SwarmError
+
+
+async def wait_until(
+    client: ControlClient, check: Callable[[], Awaitable[Remaining | None]], *, kinds: Sequence[str]
+) -> None:
+    """Return once `check()` returns None. Raises its error, or Unavailable when no manager answers for too long."""
     patience = Patience()
+    now = asyncio.get_running_loop().time
+    fewest: int | None = None
+    progressed_at = now()
     while True:
         try:
-            async for _ in client.watch(kinds=kinds):
-                if await holds():
-                    return
-                patience.answered()
-                await asyncio.sleep(LOOK_GAP_SECONDS)
-            raise Unavailable("the manager ended the watch")
+            # A new watch reports at once, so the timeout leads to one more check before the wait ends.
+            async with asyncio.timeout(None) as timeout:
+                async for _ in client.watch(kinds=kinds):
+                    timeout.reschedule(None)
+                    if (remaining := await check()) is None:
+                        return
+                    patience.answered()
+                    if fewest is None or remaining.count < fewest:
+                        fewest, progressed_at = remaining.count, now()
+                    if remaining.limit_seconds is not None:
+                        if now() >= progressed_at + remaining.limit_seconds:
+                            break
+                        timeout.reschedule(progressed_at + remaining.limit_seconds)
+                    await asyncio.sleep(LOOK_GAP_SECONDS)
+                else:
+                    raise Unavailable("the manager ended the watch")
+        except TimeoutError:
+            if not timeout.expired():
+                raise
         except Unavailable as failure:
             await patience.after(failure)
+        else:
+            raise remaining.error

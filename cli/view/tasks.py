@@ -9,6 +9,7 @@ from pyswarm.cli.view.table import Row, column
 from pyswarm.proto.codec.docker.cluster.task_json import task_error
 from pyswarm.proto.codec.human import ago
 from pyswarm.proto.codec.image_reference import without_digest
+from pyswarm.proto.codec.task_waits import update_wait_reason, wait_reason
 from pyswarm.proto.model.objects import Task
 from pyswarm.proto.model.states import PublishMode, TaskState
 
@@ -24,6 +25,7 @@ TASK_COLUMNS = (
 )
 SHORT_ID = 12
 _ERROR_LENGTH = 30
+_REASON_LENGTH = 80
 _HISTORY = " \\_ "
 _NUMBER = re.compile(r"(\d+)")
 
@@ -32,9 +34,13 @@ def task_rows(listed: TaskList, *, now: float, no_trunc: bool = False, no_resolv
     """Return the tasks as rows, in the order of their names; a slot's older tasks follow its newest."""
     rows: list[Row] = []
     previous = ""
+    update_waits = _update_waits(listed)
     for task in sorted(listed.tasks, key=lambda t: (natural(task_name(t, listed)), -t.created_at, t.id)):
         name = task_name(task, listed, no_resolve=no_resolve)
-        rows.append(_row(task, _HISTORY + name if name == previous else name, listed, now, no_trunc, no_resolve))
+        row = _row(task, _HISTORY + name if name == previous else name, listed, now, no_trunc, no_resolve)
+        if reason := wait_reason(task, with_detail=no_trunc) or update_waits.get(task.id):
+            row = {**row, "CurrentState": f"{row['CurrentState']} ({reason if no_trunc else _shortened(reason)})"}
+        rows.append(row)
         previous = name
     return rows
 
@@ -54,6 +60,25 @@ def state_name(state: TaskState) -> str:
 def natural(name: str) -> tuple[Any, ...]:
     """Sort key that puts web.2 before web.10; text stands at even places, so that keys compare."""
     return tuple(int(part) if index % 2 else part for index, part in enumerate(_NUMBER.split(name)))
+
+
+def _update_waits(listed: TaskList) -> dict[str, str]:
+    """Return what each rolling update is waiting for, by the id of the task that it has started last."""
+    live: dict[str, list[Task]] = {}
+    for task in listed.tasks:
+        if task.is_live and task.service_id in listed.services:
+            live.setdefault(task.service_id, []).append(task)
+    return {
+        max(tasks, key=lambda task: (task.spec_version, task.status.timestamp)).id: reason
+        for service_id, tasks in live.items()
+        if (reason := update_wait_reason(listed.services[service_id], tasks))
+    }
+
+
+def _shortened(reason: str) -> str:
+    """Cut the middle out of a long reason: that of a pull ends with its bytes."""
+    half = _REASON_LENGTH // 2
+    return reason if len(reason) <= _REASON_LENGTH else f"{reason[: half - 1]}…{reason[-half:]}"
 
 
 def _row(task: Task, name: str, listed: TaskList, now: float, no_trunc: bool, no_resolve: bool) -> Row:

@@ -6,7 +6,6 @@ would help. It reads what the deciders read; it changes nothing.
 
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
-from datetime import UTC, datetime
 
 from msgspec import Struct
 
@@ -14,11 +13,11 @@ from pyswarm.manager.allocator.addresses import lacks_address
 from pyswarm.manager.explain.conditions import conditions_of_node, conditions_of_tasks
 from pyswarm.manager.explain.data import awaited_homes, data_remedies, home_groups
 from pyswarm.manager.explain.networks import networks_of_node, networks_of_service, networks_of_task
+from pyswarm.manager.explain.restarts import EmptySlot, empty_slots, restart_limit_fact, utc_time
 from pyswarm.manager.explain.story import Commits, StoryStep, stories_of, story_of
 from pyswarm.manager.explain.verdicts import NodeGroup, node_groups, node_name, remedies, verdicts_on
 from pyswarm.manager.orchestrator.breaches import breaches, how_to_enforce
 from pyswarm.manager.orchestrator.relocate import budget, drained_by, starts_first
-from pyswarm.manager.orchestrator.restart import after_death
 from pyswarm.manager.orchestrator.services import service_counts
 from pyswarm.manager.orchestrator.slots import slot_key, slots_of
 from pyswarm.manager.scheduler.company import company_for
@@ -29,6 +28,7 @@ from pyswarm.manager.tasks.conditions import is_node_fault
 from pyswarm.manager.tasks.placement import is_drained
 from pyswarm.proto.codec.cron import next_moment
 from pyswarm.proto.codec.image_keeping import IMAGE_REMARK
+from pyswarm.proto.codec.task_waits import update_wait_reason, wait_reason
 from pyswarm.proto.model.objects import Node, Revision, Service, Task, revision_id
 from pyswarm.proto.model.states import TaskState, UpdateState
 
@@ -62,7 +62,6 @@ def explain_task(seen: Snapshot, task: Task, commits: Commits) -> Explanation:
         facts.append(f"to be moved elsewhere because: {task.move.why}")
     if task.start_after and task.desired_state is TaskState.READY:
         facts.append("prepared, and started once its predecessor has stopped and its delay is over")
-    facts += _next_attempt(seen, task)
     groups: tuple[NodeGroup, ...] = ()
     help_: tuple[str, ...] = ()
     service = seen.service(task.service_id)
@@ -77,9 +76,11 @@ def explain_task(seen: Snapshot, task: Task, commits: Commits) -> Explanation:
             help_ = data_remedies(seen, revision, homes) if homes else remedies(others, revision, groups)
     if task.state.is_failure and not is_node_fault(task):
         help_ = (f"Read its output: `pyswarm service logs {_service_name(seen, task)}`.",)
-        if service is not None and (given_up := _slot_given_up(seen, service, task)):
-            facts.append(f"its slot was given up: {given_up}")
-            help_ += (_begin_anew(service),)
+    if service is not None and not task.is_live:
+        slot = empty_slots(seen, service, seen.tasks_of_service(service.id)).get(slot_key(service, task))
+        if slot is not None:
+            facts.append(f"its slot was given up: {slot.reason}" if slot.is_given_up else slot.reason)
+            help_ += (slot.remedy,) if slot.remedy else ()
     conditions = conditions_of_tasks(seen, (task,))
     facts += conditions.facts
     help_ = tuple(dict.fromkeys((*help_, *conditions.remedies)))
@@ -110,11 +111,12 @@ def explain_service(seen: Snapshot, service: Service, commits: Commits) -> Expla
         facts.append(told if run.iteration else "has not run yet")
     facts += [*_schedule_facts(service), *_move_facts(seen, service, tasks)]
     waiting = [t for t in tasks if _waits(t)]
-    facts += [f"{count} waiting: {reason}" for reason, count in _told(t.status.err for t in waiting)]
+    facts += [
+        f"{count} waiting: {reason}" for reason, count in _told(t.status.err or t.status.message for t in waiting)
+    ]
     failed = [t for t in tasks if t.state.is_failure]
     facts += [f"{count} failed: {reason}" for reason, count in _told(t.status.err for t in failed)]
-    preparing = (t.status.err for t in tasks if t.is_live and t.state is TaskState.PREPARING and t.status.err)
-    facts += [f"{count} preparing: {reason}" for reason, count in _told(preparing)]
+    facts += _wait_facts(service, tasks)
     remarks = (t.status.message.partition(IMAGE_REMARK)[2] for t in tasks if t.is_live)
     facts += [f"{count} got their image by a detour: {remark}" for remark, count in _told(filter(None, remarks))]
     groups: tuple[NodeGroup, ...] = ()
@@ -122,9 +124,9 @@ def explain_service(seen: Snapshot, service: Service, commits: Commits) -> Expla
     if broken := breaches(seen, service):
         facts += broken
         help_.append(f"{how_to_enforce(service)}.")
-    if given_up := _given_up(service, tasks):
-        facts.append(f"{len(given_up)} given up: {given_up[0]}")
-        help_.append(_begin_anew(service))
+    empty = list(empty_slots(seen, service, tasks).values())
+    facts += _empty_slot_facts(empty) or (restart_limit_fact(service) if failed else [])
+    help_ += list(dict.fromkeys(slot.remedy for slot in empty if slot.remedy))[:WAITING_MAX]
     revision = seen.revision(revision_id(service.id, service.spec_version))
     if service.hold is not None:
         help_ += _until_it_starts(service)
@@ -168,8 +170,10 @@ def explain_node(seen: Snapshot, node: Node, commits: Commits) -> Explanation:
     held = [t for t in tasks if TaskState.ASSIGNED <= t.state <= TaskState.RUNNING]
     stopping = sum(not t.is_wanted for t in held)
     facts = [f"holds {len(held)} tasks" + (f", {stopping} of which are to stop" if stopping else "")]
+    reasons = [(t, reason) for t in held if (reason := t.status.err or wait_reason(t))]
+    facts += [f"{task_name(seen, task)}: {reason}" for task, reason in reasons[:WAITING_MAX]]
     if is_drained(node) and held:
-        facts.append(f"drained: tasks may stay until {_moment(drained_by(node))}, if others cannot run in their place")
+        facts.append(f"drained: tasks may stay until {utc_time(drained_by(node))}, if others cannot run in their place")
     # Those that are held back wait for other services, not for a node.
     waiting = [t for t in seen.tasks() if _waits(t) and t.state is TaskState.PENDING]
     table = NodeTable(seen)
@@ -207,34 +211,28 @@ def _wished_of(seen: Snapshot, task: Task) -> Revision | None:
     return present if present is not None else seen.revision_of(task)
 
 
-def _given_up(service: Service, tasks: Sequence[Task]) -> list[str]:
-    """Return why slots without a task get no other one, for those whose last one broke."""
-    if service.spec.mode.is_job:
-        return []
-    policy = service.spec.task_template.restart_policy
-    dead = [s for s in slots_of(service, tasks).values() if not s.live and s.newest.state.is_failure]
-    decided = [after_death(slot, slot.newest, policy, now=slot.newest.status.timestamp) for slot in dead]
-    return [decision.why for decision in decided if decision.start_after is None]
+def _empty_slot_facts(slots: Sequence[EmptySlot]) -> list[str]:
+    """Return one line for each cause, with the details of the first slot that has it."""
+    counts = Counter(slot.cause for slot in slots)
+    first = {slot.cause: slot for slot in reversed(slots)}
+    return [
+        f"{count} {'given up' if first[cause].is_given_up else 'without a task'}: {first[cause].reason}"
+        for cause, count in counts.most_common(WAITING_MAX)
+    ]
 
 
-def _slot_given_up(seen: Snapshot, service: Service, task: Task) -> str:
-    key = slot_key(service, task)
-    of_slot = [each for each in seen.tasks_of_service(service.id) if slot_key(service, each) == key]
-    return next(iter(_given_up(service, of_slot)), "")
-
-
-def _begin_anew(service: Service) -> str:
-    return f"Begin anew once it is mended: `pyswarm service update --force {service.spec.name}`."
-
-
-def _next_attempt(seen: Snapshot, task: Task) -> list[str]:
-    """Return when the slot of a task that could not even be prepared gets another one."""
-    service = seen.service(task.service_id)
-    if service is None or service.spec.mode.is_job or not task.is_wanted or task.state is not TaskState.REJECTED:
-        return []
-    slot = slots_of(service, seen.tasks_of_service(service.id))[slot_key(service, task)]
-    verdict = after_death(slot, task, service.spec.task_template.restart_policy, now=task.status.timestamp)
-    return [] if verdict.start_after is None else [f"the next attempt is made at {_moment(verdict.start_after)}"]
+def _wait_facts(service: Service, tasks: Sequence[Task]) -> list[str]:
+    """Return what the update and the tasks that have a node are waiting for, or what keeps them from running."""
+    reasons = Counter(
+        f"{_word(task.state) if task.is_wanted else 'stopping'}: {reason}"
+        for task in tasks
+        if TaskState.ASSIGNED <= task.state <= TaskState.RUNNING
+        and (reason := task.status.err or wait_reason(task, with_detail=True))
+    )
+    facts = [f"{count} {reason}" for reason, count in reasons.most_common(WAITING_MAX)]
+    if (reason := update_wait_reason(service, tasks)) and reason != service.update_status.message:
+        facts.append(f"the update is {reason}")
+    return facts
 
 
 def _schedule_facts(service: Service) -> list[str]:
@@ -245,9 +243,9 @@ def _schedule_facts(service: Service) -> list[str]:
         return ["its schedule is suspended"]
     found = [f"runs at {schedule.expression} ({schedule.time_zone})"]
     if followed := max(status.since, status.last_at):
-        found.append(f"next at {_moment(next_moment(schedule, followed))}")
+        found.append(f"next at {utc_time(next_moment(schedule, followed))}")
     if status.message:
-        found.append(f"no run at {_moment(status.last_at)}: {status.message}")
+        found.append(f"no run at {utc_time(status.last_at)}: {status.message}")
     return found
 
 
@@ -267,10 +265,6 @@ def _move_facts(seen: Snapshot, service: Service, tasks: Sequence[Task]) -> list
     ]
 
 
-def _moment(at: float) -> str:
-    return datetime.fromtimestamp(at, UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
-
-
 def _node_names(seen: Snapshot) -> Mapping[str, str]:
     return {node.id: node_name(node) for node in seen.nodes()}
 
@@ -287,8 +281,8 @@ def _service_name(seen: Snapshot, task: Task) -> str:
 def _task_state(seen: Snapshot, task: Task) -> str:
     node = seen.node(task.node_id)
     where = f" on {node_name(node)}" if node is not None else ""
-    err = f": {task.status.err}" if task.status.err else ""
-    return f"{_word(task.state)}{where}, to be {_word(task.desired_state)}{err}"
+    reason = task.status.err or wait_reason(task, with_detail=True)
+    return f"{_word(task.state)}{where}, to be {_word(task.desired_state)}{f': {reason}' if reason else ''}"
 
 
 def _refuses(seen: Snapshot, node: Node, task: Task, table: NodeTable) -> str:

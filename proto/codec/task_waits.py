@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from datetime import UTC, datetime
 from typing import Final
 
-from pyswarm.proto.model.objects import Service, Task
+from pyswarm.proto.model.objects import Service, Task, TaskStatus
 from pyswarm.proto.model.spec import UpdateConfig
 from pyswarm.proto.model.states import TaskState, UpdateState
 
@@ -26,7 +26,7 @@ UNPACK_SECONDS_MAX: Final = 300.0
 _MISSED_REPORTS_MAX: Final = 3
 _UNITS: Final = {"MB": 1_000_000, "kB": 1000}
 _PULLING: Final = re.compile(r"preparing: pulling \S+: (\d+) of \d+ (MB|kB)")
-_UNPACKING: Final = "preparing: unpacking "
+_UNPACKING: Final = re.compile(r"preparing: unpacking \S+: layer (\d+)")
 
 
 def wait_reason(task: Task, *, with_detail: bool = False) -> str:
@@ -34,13 +34,12 @@ def wait_reason(task: Task, *, with_detail: bool = False) -> str:
     status = task.status
     if task.state.is_terminal or status.err:
         return ""
-    phase, _, reason = status.message.partition(": ")
-    if reason and phase == PHASES.get(task.state):
-        return reason if with_detail else reason.partition(DETAIL)[0]
+    if reason := reported_wait(task, with_detail=with_detail):
+        return reason
     if not task.is_wanted:
         return "waiting for its node to stop it" if task.state >= TaskState.ASSIGNED else ""
     if task.state is TaskState.RUNNING:
-        return status.message if status.is_shut and phase == "not ready" else ""
+        return status.message if status.is_shut and status.message.startswith("not ready") else ""
     if task.state is TaskState.ASSIGNED:
         return "waiting for its node to accept it"
     if task.state is TaskState.READY and task.desired_state is TaskState.READY:
@@ -50,10 +49,20 @@ def wait_reason(task: Task, *, with_detail: bool = False) -> str:
     return status.message if task.state < TaskState.ASSIGNED else ""
 
 
+def reported_wait(task: Task, *, with_detail: bool = False) -> str:
+    """Return the wait that the task's agent has reported; "" if there is none."""
+    phase, _, reason = task.status.message.partition(": ")
+    if phase != PHASES.get(task.state):
+        return ""
+    return reason if with_detail else reason.partition(DETAIL)[0]
+
+
 def update_wait_reason(service: Service, tasks: Sequence[Task]) -> str:
-    """Return what a rolling update is waiting for while all of its new tasks run; "" at any other time."""
+    """Return what a rolling update is waiting for other than its new tasks; "" if for nothing else."""
     if service.update_status.state not in (UpdateState.UPDATING, UpdateState.ROLLBACK_STARTED):
         return ""
+    if service.update_status.message.startswith("waiting "):
+        return service.update_status.message
     config = current_update_config(service)
     live = [task for task in tasks if task.is_live]
     new = [task for task in live if task.spec_version == service.spec_version]
@@ -84,9 +93,10 @@ def pulled_bytes(message: str) -> int:
     return int(match[1]) * _UNITS[match[2]] if match else 0
 
 
-def is_transferring(message: str) -> bool:
-    """Whether a status message is of a kind that changes only when more of the image has arrived."""
-    return pulled_bytes(message) > 0 or message.startswith(_UNPACKING)
+def unpacking_layer(message: str) -> int:
+    """Return which layer of its image a task is unpacking according to its status message; 0 if none."""
+    match = _UNPACKING.match(message)
+    return int(match[1]) if match else 0
 
 
 def report_interval_seconds(waited_seconds: float) -> float:
@@ -94,8 +104,22 @@ def report_interval_seconds(waited_seconds: float) -> float:
     return min(10.0, max(2.0, waited_seconds / 10))
 
 
-def stall_limit_seconds(message: str, deadline_seconds: float, *, waited_seconds: float) -> float:
-    """Return how long a transfer's message may stay the same: the progress deadline, unless reports are rarer."""
-    if message.startswith(_UNPACKING):
+def progress_due_at(task: Task, deadline_seconds: float, *, since: float) -> float:
+    """Return when a task that does not run yet has made no progress for the deadline, by the managers' clock.
+
+    Without an error, a preparing task's message changes only when it gets further, so its last change is progress.
+    """
+    status = task.status
+    if task.state is TaskState.PREPARING and not status.err:
+        limit = stall_limit_seconds(status, deadline_seconds, waited_seconds=task.updated_at - status.timestamp)
+        return max(since, task.updated_at) + limit
+    return max(since, status.timestamp if task.state >= TaskState.READY else 0.0) + deadline_seconds
+
+
+def stall_limit_seconds(status: TaskStatus, deadline_seconds: float, *, waited_seconds: float) -> float:
+    """Return how long a status may stay the same: the progress deadline, unless a pull's reports are rarer."""
+    if status.err or not (pulled_bytes(status.message) or unpacking_layer(status.message)):
+        return deadline_seconds
+    if unpacking_layer(status.message):
         return max(deadline_seconds, UNPACK_SECONDS_MAX)
     return max(deadline_seconds, _MISSED_REPORTS_MAX * report_interval_seconds(waited_seconds))

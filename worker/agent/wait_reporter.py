@@ -8,7 +8,7 @@ import asyncio
 from collections.abc import Callable
 from typing import Final
 
-from pyswarm.proto.codec.task_waits import PHASES, is_transferring, pulled_bytes, report_interval_seconds
+from pyswarm.proto.codec.task_waits import PHASES, pulled_bytes, report_interval_seconds
 from pyswarm.proto.model.objects import TaskStatus
 
 FIRST_REPORT_SECONDS: Final = 1.0
@@ -75,4 +75,4 @@ def _is_worth_reporting(message: str, status: TaskStatus, most_bytes: int) -> bo
     """An error stays until a retry gets further than any attempt before it: retrying alone is not progress."""
     if not status.err:
         return message != status.message
-    return is_transferring(message) and pulled_bytes(message) > most_bytes
+    return pulled_bytes(message) > most_bytes

@@ -170,7 +170,7 @@ def remove(settings: Settings, detach: bool, names: Sequence[str]) -> None:
                 except NotFound:
                     # As wanted: whoever takes things down need not know whether they are up.
                     say(f"Nothing found in stack: {name}")
-                await until_ended(client, tasks)
+                await until_ended(client, tasks, say=say)
 
             return await failures_of(names, remove_one)
 

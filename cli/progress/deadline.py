@@ -1,0 +1,235 @@
+"""Add to a service's progress what its tasks are waiting for, and end the wait at the progress deadline (pure).
+
+`convergence.py` gives up on what cannot succeed. This gives up on what merely does not advance. Progress is a slot
+reaching a state, or a part of its image, that it has not reached before, so retrying is not progress. A job's task that
+runs always counts as progress. During a rolling update the managers apply the deadline to each task and then pause or
+roll back, so only a standstill of the whole update is judged here.
+"""
+
+from collections import defaultdict
+from collections.abc import Mapping, Sequence
+from typing import Final
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from pyswarm.cli.progress.convergence import Convergence, Finding, Observation, ServiceProgress, is_stopping, slot_name
+from pyswarm.proto.codec.task_waits import (
+    current_update_config,
+    pulled_bytes,
+    stall_limit_seconds,
+    unpacking_layer,
+    update_wait_reason,
+    wait_reason,
+)
+from pyswarm.proto.model.objects import Service, Task
+from pyswarm.proto.model.states import RestartCondition, TaskState, UpdateState
+
+SHOW_AFTER_SECONDS: Final = 2.0
+"""A task that stays in one state for less is not said to wait."""
+
+UPDATE_SLACK_SECONDS: Final = 10.0
+"""Lets the managers act on the deadline first, so that a rollback is followed to its end."""
+
+
+class SlotClock(Struct, frozen=True):
+    """Times are monotonic. `furthest` is the best state, image bytes and unpacked layer of any task of the slot."""
+
+    started_at: float
+    progressed_at: float
+    furthest: tuple[int, int, int] = (0, 0, 0)
+    task_state: tuple[str, TaskState] | None = None
+    task_state_since: float = 0.0
+
+
+class Clocks(Struct, frozen=True):
+    """`slots` are keyed by name and spec version; `most_done` is the highest count of finished slots."""
+
+    progressed_at: float
+    slots: Mapping[tuple[str, int], SlotClock] = {}
+    most_done: int = 0
+    was_job_busy: bool = False
+
+
+def apply_deadline(
+    finding: Finding,
+    observation: Observation,
+    clocks: Clocks | None,
+    now: float,
+    *,
+    unfinished: frozenset[str] = frozenset(),
+) -> tuple[Finding, Clocks | None]:
+    """Return the finding with wait reasons, or as a failure once the deadline has passed, and the new clocks.
+
+    `unfinished` names the services that the same command still follows. Each has a deadline of its own, so the
+    clocks of a service that depends on one do not run yet (None).
+    """
+    service, progress = observation.service, finding.progress
+    if service is None or progress.outcome is not Convergence.WORKING:
+        return finding, clocks
+    slots = _tasks_by_slot(service, observation)
+    if service.hold is not None and any(each.service in unfinished for each in service.spec.depends_on):
+        return finding, None
+    clocks = _advance(clocks or Clocks(now), service, progress, slots, now)
+    progress, shown_at = _with_wait_reasons(progress, service, observation, slots, clocks, now)
+    due = _due_times(service, progress, slots, clocks)
+    if overdue := [name for name, due_at in due.items() if due_at <= now]:
+        return Finding(_timed_out(progress, service, slots, overdue), finding.memory), clocks
+    moments = [moment for moment in (finding.look_again_at, *shown_at, *due.values()) if moment is not None]
+    return Finding(progress, finding.memory, min(moments, default=None)), clocks
+
+
+def _tasks_by_slot(service: Service, observation: Observation) -> dict[str, list[Task]]:
+    """Return each slot's tasks, the one that is to fill it last. Slots that await their update are left out."""
+    slots: dict[str, list[Task]] = defaultdict(list)
+    for task in sorted(observation.tasks, key=lambda t: (t.is_wanted, t.spec_version, t.attempt, t.created_at)):
+        if task.job_iteration == service.job_status.iteration and task.desired_state < TaskState.REMOVE:
+            slots[slot_name(task, observation)].append(task)
+    return {
+        name: tasks
+        for name, tasks in slots.items()
+        if tasks[-1].spec_version == service.spec_version
+        or not (_is_updating(service) or tasks[-1].state >= TaskState.RUNNING)
+    }
+
+
+def _advance(
+    clocks: Clocks,
+    service: Service,
+    progress: ServiceProgress,
+    slots: Mapping[str, Sequence[Task]],
+    now: float,
+) -> Clocks:
+    is_job_busy = _is_job_busy(service, slots)
+    updated = {}
+    for name, tasks in slots.items():
+        task, key = tasks[-1], (name, tasks[-1].spec_version)
+        clock = _after_task(clocks.slots.get(key) or SlotClock(now, now), task, now)
+        # The previous state counts too: nothing is observed while a job's task runs or is queued for hours.
+        previous = clocks.slots.get(key, clock).task_state
+        states = (task.state, previous[1] if previous else task.state)
+        is_behind_siblings = (is_job_busy or clocks.was_job_busy) and TaskState.PENDING in states
+        if is_behind_siblings or (TaskState.RUNNING in states and _may_run_long(service, tasks)):
+            clock = replace(clock, progressed_at=now)
+        updated[key] = clock
+    progressed_at = max([clocks.progressed_at, *(clock.progressed_at for clock in updated.values())])
+    if progress.done > clocks.most_done:
+        progressed_at = now
+    return Clocks(progressed_at, {**clocks.slots, **updated}, max(clocks.most_done, progress.done), is_job_busy)
+
+
+def _after_task(clock: SlotClock, task: Task, now: float) -> SlotClock:
+    if clock.task_state != (task.id, task.state):
+        clock = replace(clock, task_state=(task.id, task.state), task_state_since=now)
+    state = 0 if task.state.is_terminal else int(task.state)
+    position = (state, pulled_bytes(task.status.message), unpacking_layer(task.status.message))
+    furthest = (
+        max(position[0], clock.furthest[0]),
+        max(position[1], clock.furthest[1]),
+        max(position[2], clock.furthest[2]),
+    )
+    return clock if furthest == clock.furthest else replace(clock, furthest=furthest, progressed_at=now)
+
+
+def _may_run_long(service: Service, tasks: Sequence[Task]) -> bool:
+    """Whether the time that a job's task runs is free: unless it has failed before and may be retried without end."""
+    earlier_failed = any(task.state.is_failure for task in tasks[:-1])
+    return service.spec.mode.is_job and not (earlier_failed and _retries_forever(service))
+
+
+def _is_job_busy(service: Service, slots: Mapping[str, Sequence[Task]]) -> bool:
+    newest = (tasks[-1] for tasks in slots.values())
+    return service.spec.mode.is_job and any(task.is_live and task.state >= TaskState.ASSIGNED for task in newest)
+
+
+def _retries_forever(service: Service) -> bool:
+    policy = service.spec.task_template.restart_policy
+    return policy.condition is not RestartCondition.NONE and not policy.max_attempts
+
+
+def _is_updating(service: Service) -> bool:
+    return service.update_status.state in (UpdateState.UPDATING, UpdateState.ROLLBACK_STARTED)
+
+
+def _due_times(
+    service: Service, progress: ServiceProgress, slots: Mapping[str, Sequence[Task]], clocks: Clocks
+) -> dict[str, float]:
+    """Return when the wait ends for each unfinished slot; under "" when it ends for the service as a whole."""
+    config = current_update_config(service)
+    deadline = config.progress_deadline_seconds
+    if not deadline:
+        return {}
+    is_job = service.spec.mode.is_job
+    is_job_busy = _is_job_busy(service, slots)
+    due = {}
+    for slot in progress.slots:
+        if slot.is_done or slot.name not in slots:
+            continue
+        task = slots[slot.name][-1]
+        is_exempt = task.state is TaskState.RUNNING or (task.state.is_terminal and not _retries_forever(service))
+        if is_job and (is_exempt or (is_job_busy and task.state is TaskState.PENDING)):
+            continue
+        clock = clocks.slots[slot.name, task.spec_version]
+        limit = stall_limit_seconds(task.status, deadline, waited_seconds=clock.progressed_at - clock.started_at)
+        has_run = clock.furthest[0] == TaskState.RUNNING and not is_job
+        due[slot.name] = clock.progressed_at + limit + (config.monitor_seconds if has_run else 0.0)
+    if _is_updating(service):
+        pauses = config.delay_seconds + config.monitor_seconds
+        return {"": max([clocks.progressed_at + deadline + pauses, *due.values()]) + UPDATE_SLACK_SECONDS}
+    is_verifying = not is_job and service.hold is None and progress.done >= progress.desired
+    return due if due or is_job_busy or is_verifying else {"": clocks.progressed_at + deadline}
+
+
+def _with_wait_reasons(
+    progress: ServiceProgress,
+    service: Service,
+    observation: Observation,
+    slots: Mapping[str, Sequence[Task]],
+    clocks: Clocks,
+    now: float,
+) -> tuple[ServiceProgress, list[float]]:
+    """Return the progress with the reasons of waits that have lasted, and when others will have."""
+    shown, later = [], []
+    for slot in progress.slots:
+        tasks = slots.get(slot.name, ())
+        reason = "" if slot.is_done or not tasks else _slot_wait_reason(tasks, observation)
+        if reason and tasks[-1].state is not TaskState.PREPARING:  # agents report only waits that have lasted
+            show_at = clocks.slots[slot.name, tasks[-1].spec_version].task_state_since + SHOW_AFTER_SECONDS
+            if show_at > now:
+                later.append(show_at)
+                reason = ""
+        shown.append(replace(slot, wait=reason) if reason else slot)
+    note = progress.note or update_wait_reason(service, observation.tasks)
+    return replace(progress, slots=tuple(shown), note=note), later
+
+
+def _slot_wait_reason(tasks: Sequence[Task], observation: Observation) -> str:
+    task = tasks[-1]
+    stopping = [each for each in tasks[:-1] if is_stopping(each, observation)]
+    if stopping and task.state in (TaskState.PENDING, TaskState.READY):
+        return f"waiting for the previous task to stop: {wait_reason(stopping[-1])}"
+    return wait_reason(task)
+
+
+def _timed_out(
+    progress: ServiceProgress, service: Service, slots: Mapping[str, Sequence[Task]], overdue: Sequence[str]
+) -> ServiceProgress:
+    unfinished = [slot for slot in progress.slots if not slot.is_done and slot.name in slots]
+    culprits = [slot for slot in unfinished if slot.name in overdue] or unfinished
+    subject, reason = (
+        f"service {progress.name}",
+        progress.note or f"{progress.done} of {progress.desired} tasks are done",
+    )
+    if culprits:
+        slot, task = culprits[0], slots[culprits[0].name][-1]
+        subject = f"task {progress.name}.{slot.name}" + (f" (and {len(culprits) - 1} more)" if culprits[1:] else "")
+        reasons = dict.fromkeys(filter(None, (slot.error, wait_reason(task, with_detail=True))))
+        reason = "; ".join(reasons) or f"it is {task.state.name.lower()}"
+    deadline = current_update_config(service).progress_deadline_seconds
+    return replace(
+        progress,
+        outcome=Convergence.FAILED,
+        note=f"{subject} made no progress for {deadline:g} s (the progress deadline): {reason}",
+        remedy=f"The cluster keeps trying: see `pyswarm why {progress.name}`. "
+        "To wait longer, raise --update-progress-deadline (update_config.progress_deadline in a stack file).",
+    )
