@@ -17,6 +17,7 @@ from msgspec import Struct
 from pyswarm.manager.orchestrator.moments import passed
 from pyswarm.manager.orchestrator.slots import Slot, SlotKey
 from pyswarm.manager.tasks.conditions import is_node_fault
+from pyswarm.proto.codec.task_waits import progress_due_at
 from pyswarm.proto.model.objects import Service, Task
 from pyswarm.proto.model.spec import UpdateConfig
 from pyswarm.proto.model.states import TaskState
@@ -132,7 +133,8 @@ def is_overdue(service: Service, task: Task, config: UpdateConfig, now: float) -
 
 def _due_at(service: Service, task: Task, config: UpdateConfig) -> float:
     """Return when a task must run: an update that is resumed gives those it finds their time anew."""
-    return max(task.created_at, task.start_after, service.update_status.started_at) + config.progress_deadline_seconds
+    since = max(task.created_at, task.start_after, service.update_status.started_at)
+    return progress_due_at(task, config.progress_deadline_seconds, since=since)
 
 
 def allowed_by_canary(progress: UpdateProgress, config: UpdateConfig) -> int:
