@@ -57,5 +57,5 @@ def test_of_a_node_that_was_removed_somebody_may_know_more():
     world.apply(remove_node(world.seen, home, force=True, now=world.clock.now()).changes)
     world.settle()
     first, last = why(world, "db").remedies
-    assert "`pyswarm service update --volume-policy empty --constraint-add node.hostname==NODE db`" in first
+    assert "`pyswarm node update --label-add pyswarm.volumes-of.n1=true NODE`" in first
     assert last == WITHOUT

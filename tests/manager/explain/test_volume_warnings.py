@@ -1,0 +1,99 @@
+"""A spec whose tasks could write one volume together gets a warning with the volume, the risk and the remedy."""
+
+from collections.abc import Callable
+from functools import partial
+
+import pytest
+from lib.builders import a_service
+from lib.growth import growth
+from lib.volume_world import BIND, LOCAL, NFS, PLUGIN, START_FIRST, VolumeWorld, exclusive, mounting, read_only
+from msgspec.structs import replace
+
+from pyswarm.manager.explain.volume_warnings import volume_warnings
+from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.proto.model.spec import CronSchedule, Mount, MoveConfig, ReplicatedJob, ServiceSpec
+from pyswarm.proto.model.states import Concurrency, UpdateOrder
+
+CRON = replace(mounting(LOCAL, job=ReplicatedJob()), schedule=CronSchedule("* * * * *", concurrency=Concurrency.ALLOW))
+
+
+@pytest.mark.parametrize(
+    ("spec", "words"),
+    [
+        (mounting(LOCAL, update=START_FIRST), "start-first update the old and the new task both write volume pg"),
+        (mounting(BIND, update=START_FIRST), "both write host path /srv/pg"),
+        (mounting(LOCAL, update=START_FIRST, is_global=True), "start-first update"),
+        (replace(mounting(LOCAL), rollback_config=START_FIRST), "start-first rollback"),
+        (mounting(LOCAL, move=MoveConfig(order=UpdateOrder.START_FIRST)), "start-first move"),
+        (CRON, "runs that overlap both write volume pg"),
+        (mounting(LOCAL, replicas=2), "its tasks that share a node write volume pg"),
+        (mounting(LOCAL, job=ReplicatedJob(0, 2)), "its tasks that share a node write volume pg"),
+        (mounting(NFS, replicas=2, max_replicas=1), "its tasks on all nodes write volume pg"),
+        (mounting(PLUGIN, is_global=True), "its tasks on all nodes write volume pg"),
+        (mounting(NFS), "if its node is cut off"),
+    ],
+)
+def test_possible_overlaps_are_named(spec: ServiceSpec, words: str):
+    (warning,) = VolumeWorld().warnings(spec)
+    assert warning.startswith("service db: ")
+    assert words in warning
+    assert "corrupts data" in warning
+    assert "add `exclusive` to the mount" in warning
+
+
+@pytest.mark.parametrize(
+    "spec",
+    [
+        mounting(LOCAL),
+        mounting(LOCAL, is_global=True),
+        mounting(LOCAL, replicas=3, max_replicas=1),
+        mounting(LOCAL, replicas=0, update=START_FIRST),
+        mounting(LOCAL, job=ReplicatedJob(1, 5)),
+        mounting(exclusive(LOCAL), update=START_FIRST),
+        mounting(exclusive(NFS)),
+        mounting(read_only(NFS), replicas=3, update=START_FIRST),
+        mounting(replace(LOCAL, source=""), replicas=3, update=START_FIRST),
+        mounting(replace(LOCAL, source="pg-{{.Task.Slot}}"), replicas=3),
+        mounting(replace(LOCAL, source="pg-{{.Task.ID}}"), replicas=3, update=START_FIRST),
+        mounting(replace(BIND, source="/var/run/docker.sock"), replicas=3, update=START_FIRST),
+    ],
+)
+def test_safe_specs_get_no_warning_when_created_or_deployed_again(spec: ServiceSpec):
+    world = VolumeWorld()
+    assert world.warnings(spec) == []
+    world.run(spec)
+    assert world.warnings(spec) == []
+
+
+@pytest.mark.parametrize(("mount", "limit"), [(LOCAL, "on each node"), (NFS, "in the whole cluster")])
+def test_replicas_of_an_exclusive_mount_are_told_that_they_wait(mount: Mount, limit: str):
+    (warning,) = VolumeWorld().warnings(mounting(exclusive(mount), replicas=2))
+    assert f"only one task runs {limit}" in warning
+
+
+def test_other_writers_are_named_whether_they_exist_or_are_deployed_too():
+    world, backup = VolumeWorld(), mounting(LOCAL, name="backup", job=ReplicatedJob())
+    assert [warning.partition(".")[0] for warning in world.warnings(mounting(LOCAL), backup)] == [
+        "service db: volume pg is also written by service backup",
+        "service backup: volume pg is also written by service db",
+    ]
+    world.run(mounting(exclusive(LOCAL)))
+    (warning,) = world.warnings(backup)
+    assert "also written by service db, and is exclusive: a task waits" in warning
+    assert world.warnings(mounting(read_only(LOCAL)), backup) == []
+
+
+def test_making_a_mount_exclusive_on_an_older_agent_is_warned_of():
+    world = VolumeWorld(old_agents=("n1",))
+    world.run(mounting(LOCAL))
+    (warning,) = world.warnings(mounting(exclusive(LOCAL)))
+    assert "the agent of node n1 is too old" in warning
+
+
+def test_warnings_for_many_services_of_one_volume_are_linear():
+    def prepare(size: int) -> Callable[[], object]:
+        specs = [mounting(LOCAL, name=f"s{n}") for n in range(size)]
+        snapshot = Snapshot.of(*(a_service(spec.name, spec=spec) for spec in specs), version=1)
+        return partial(volume_warnings, snapshot, specs)
+
+    assert growth(prepare, sizes=(60, 180, 540)) < 1.1
