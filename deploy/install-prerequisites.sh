@@ -44,6 +44,7 @@ tests=(
   openssh-server      # machines for `pyswarm deploy up ssh`, in namespaces; git over ssh for builds
   openssl             # TLS clients that are not ours
   podman              # a peer for images and a driver of `pyswarm-oci`
+  postgresql-15       # a real database, copied into an image
   runc                # peers of the runtime
   skopeo              # a peer for images
   strace              # the test that watches a member sync before it answers
