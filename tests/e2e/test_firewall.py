@@ -4,6 +4,7 @@ Each of them runs inside a lab host, whose /run, and the directories that it wri
 """
 
 import json
+import re
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
@@ -22,9 +23,7 @@ from pyswarm.worker.network.machine.ipam import SUBNET6, address6_of
 pytestmark = [pytest.mark.kernel, pytest.mark.long]
 
 NODE6, NEIGHBOUR6 = "fd77::2", "fd77::1"
-OVERLAY_SUBNET = "10.5.0.0/24"
-OVERLAY_ADDRESSES = ("10.5.0.1", "10.5.0.2", "10.5.0.3")
-"""The gateway, the virtual IP and the task."""
+OVERLAY_SUBNET, OVERLAY_GATEWAY = "10.5.0.0/24", "10.5.0.1"
 
 
 class Site:
@@ -50,7 +49,10 @@ class Site:
         ports = ("-p", "8080:80", "-p", "8080:80/udp")
         pyswarm("service", "create", "--name=web", "--network=overlay", *ports, IMAGE, "sleep", "600")
         (self.task,) = self._namespaces()
-        assert all(answers_ping(self.task, address, expect=True) for address in OVERLAY_ADDRESSES[::2])
+        described = pyswarm("service", "inspect", "web") + run_in(self.task, "ip", "address")
+        self.overlay_addresses = {OVERLAY_GATEWAY, *re.findall(r"10\.5\.0\.\d+", described)}
+        assert len(self.overlay_addresses) == 3, "the gateway, the virtual IP and the task"
+        assert all(answers_ping(self.task, address, expect=True) for address in self.overlay_addresses)
         for options in ((), ("--network=internal",), ("-p", "127.0.0.1:8081:80")):
             pyswarm("run", "-d", *options, IMAGE, "sleep", "600")
         for namespace in self._namespaces():
@@ -63,7 +65,7 @@ class Site:
     def assert_closed(self) -> None:
         assert len(self.containers) == 4
         targets = [*self.containers.items(), (self.task, address6_of(self.containers[self.task]))]
-        for namespace, address in (*targets, *((self.task, each) for each in OVERLAY_ADDRESSES)):
+        for namespace, address in (*targets, *((self.task, each) for each in self.overlay_addresses)):
             assert is_closed(self.neighbour, address, 80, namespace), address
             assert not answers_ping(self.neighbour, address, expect=False), address
 
