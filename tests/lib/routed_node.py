@@ -70,8 +70,8 @@ class RoutedNode:
             lines = []
         ip_batch(path, f"route add default via 10.{number}.0.1", f"route add default via fd0{number}::1")
         for namespace, link in ((self.host, port), (self.host, name), (path, "eth0")):
-            with namespaces.within(namespace, rtnetlink.Door) as door:
-                while not door.carries(link):
+            with namespaces.within(namespace, rtnetlink.Door) as connection:
+                while not connection.carries(link):
                     pass  # the kernel activates a link asynchronously
         return path
 

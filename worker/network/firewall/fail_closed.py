@@ -40,7 +40,7 @@ class FailClosedFilter:
         self._program = _load(_program(mark))
         self._is_attached = False
 
-    def attach(self, door: Door, ifindex: int) -> None:
+    def attach(self, connection: Door, ifindex: int) -> None:
         """Attach the filter unless it is there. The first call replaces a previous worker's. Raises OSError."""
         qdisc = _TCMSG.pack(0, ifindex, _CLSACT_HANDLE, _TC_H_CLSACT, 0) + text(_TCA_KIND, "clsact")
         options = nested(
@@ -53,7 +53,7 @@ class FailClosedFilter:
             (_RTM_NEWQDISC, wire.NEW, qdisc),
             (_RTM_NEWTFILTER, wire.NEW if self._is_attached else wire.PUT, _filter(ifindex) + options),
         ]
-        door.ask(requests, accept=EXISTS)
+        connection.ask(requests, accept=EXISTS)
         self._is_attached = True
 
     def close(self) -> None:
@@ -61,9 +61,9 @@ class FailClosedFilter:
         os.close(self._program)
 
 
-def detach(door: Door, ifindex: int) -> None:
+def detach(connection: Door, ifindex: int) -> None:
     """Remove the filter if it is there. Without a clsact qdisc the kernel answers EINVAL."""
-    door.ask([(_RTM_DELTFILTER, 0, _filter(ifindex))], accept=(*GONE, errno.EINVAL))
+    connection.ask([(_RTM_DELTFILTER, 0, _filter(ifindex))], accept=(*GONE, errno.EINVAL))
 
 
 def _filter(ifindex: int) -> bytes:

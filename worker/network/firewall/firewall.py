@@ -35,7 +35,7 @@ class Firewall:
         self._filter = packet_filter
         self._settings = settings
         self._mark = mark
-        self._door = Door()
+        self._rtnetlink = Door()
         self._forwarding = ForwardingTracker(run / "ip-forwarding.json", is_needed=self._forwards)
         self._forwarding.observe()
         self._gateways: frozenset[str] = frozenset()
@@ -85,7 +85,7 @@ class Firewall:
         The machine would then route for its neighbours, so forwarding that pyswarm enabled is disabled again, unless
         there is an interface of other software that may have come to depend on it.
         """
-        others = [link.name for link in self._door.links() if link.kind in rules.GUEST_LINK_KINDS]
+        others = [link.name for link in self._rtnetlink.links() if link.kind in rules.GUEST_LINK_KINDS]
         if others:
             log.info("IP forwarding stays as it is: other software may need it", interfaces=others)
         elif not self._settings.ip_forward_no_drop:
@@ -97,7 +97,7 @@ class Firewall:
 
     def close(self) -> None:
         """Release descriptors; the table and the filter stay."""
-        self._door.close()
+        self._rtnetlink.close()
         if self._tc_filter is not None:
             self._tc_filter.close()
             self._tc_filter = None
@@ -118,7 +118,7 @@ class Firewall:
     def _wanted_members(self) -> Members:
         if not self._bound_ports:
             return Members(self._gateways)
-        bound_ports = rules.interface_bound(self._bound_ports, self._door.addresses(), self._door.links())
+        bound_ports = rules.interface_bound(self._bound_ports, self._rtnetlink.addresses(), self._rtnetlink.links())
         return Members(self._gateways, bound_ports)
 
     def _update_sets(self, old: Members, new: Members) -> bool:
@@ -131,16 +131,16 @@ class Firewall:
 
     def _converge_tc_filter(self) -> None:
         """The filter is a second line of defence, so a node works without it."""
-        if (bridge := self._door.state(BRIDGE)) is None:
+        if (bridge := self._rtnetlink.state(BRIDGE)) is None:
             return
         reason = ""
         try:
             if self._has_flowtables:
                 reason = "the machine has an nftables flowtable, whose packets bypass the rule that marks them"
-                fail_closed.detach(self._door, bridge.ifindex)
+                fail_closed.detach(self._rtnetlink, bridge.ifindex)
             else:
                 self._tc_filter = self._tc_filter or fail_closed.FailClosedFilter(self._mark)
-                self._tc_filter.attach(self._door, bridge.ifindex)
+                self._tc_filter.attach(self._rtnetlink, bridge.ifindex)
         except OSError as error:
             reason = str(error)
         if reason and reason != self._tc_error:
@@ -154,6 +154,6 @@ class Firewall:
         """Whether pyswarm forwards a family: IPv6 only once the bridge or the mesh has a routable address of it."""
         if family == IPV4:
             return True
-        own = {link.ifindex for link in self._door.links() if link.name in (BRIDGE, MESH)}
-        addresses = (ip_address(each.address) for each in self._door.addresses() if each.link in own)
+        own = {link.ifindex for link in self._rtnetlink.links() if link.name in (BRIDGE, MESH)}
+        addresses = (ip_address(each.address) for each in self._rtnetlink.addresses() if each.link in own)
         return any(address.version == 6 and not address.is_link_local for address in addresses)

@@ -19,7 +19,7 @@ _SYSCTLS = {IPV4: Path("/proc/sys/net/ipv4/ip_forward"), IPV6: Path("/proc/sys/n
 
 
 class EnabledBy(StrEnum):
-    NOBODY = "nobody"
+    NONE = "none"
     PYSWARM = "pyswarm"
     OTHERS = "others"
 
@@ -27,8 +27,8 @@ class EnabledBy(StrEnum):
 def enabled_by(previous: EnabledBy | None, *, is_enabled: bool, is_needed: Callable[[], bool]) -> EnabledBy:
     """Return the new state of one family. `is_needed` says whether pyswarm forwards that family now."""
     if not is_enabled:
-        return EnabledBy.NOBODY
-    if previous is EnabledBy.NOBODY:
+        return EnabledBy.NONE
+    if previous is EnabledBy.NONE:
         return EnabledBy.PYSWARM if is_needed() else EnabledBy.OTHERS
     return previous or EnabledBy.OTHERS
 

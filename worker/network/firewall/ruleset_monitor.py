@@ -35,6 +35,8 @@ async def repair_on_table_deletion(*repairs: Callable[[], Awaitable[None]]) -> N
                     await repair()
                 except (SwarmError, OSError) as error:
                     log.warning("cannot restore the node's rules after a table was deleted", reason=str(error))
+                except Exception:  # as in the periodic check: a bug in a repair must not end the worker
+                    log.exception("restoring the node's rules failed unexpectedly: please report this")
             await asyncio.sleep(PAUSE_SECONDS)
 
 

@@ -7,7 +7,7 @@ from lib.routed_node import LAN, LAN6, NODE, PRIVATE, PRIVATE6, RoutedNode, cont
 
 from pyswarm.worker.network.firewall.ip_forwarding import EnabledBy, enabled_by
 
-NOBODY, PYSWARM, OTHERS = EnabledBy.NOBODY, EnabledBy.PYSWARM, EnabledBy.OTHERS
+NONE, PYSWARM, OTHERS = EnabledBy.NONE, EnabledBy.PYSWARM, EnabledBy.OTHERS
 SYSCTLS = ("net.ipv4.ip_forward", "net.ipv6.conf.all.forwarding")
 
 
@@ -15,11 +15,11 @@ SYSCTLS = ("net.ipv4.ip_forward", "net.ipv6.conf.all.forwarding")
     ("previous", "is_enabled", "is_needed", "expected"),
     [
         pytest.param(None, True, True, OTHERS, id="enabled before the first worker"),
-        pytest.param(None, False, True, NOBODY, id="disabled before the first worker"),
-        pytest.param(NOBODY, True, True, PYSWARM, id="enabled for containers"),
-        pytest.param(NOBODY, True, False, OTHERS, id="enabled while no container needs it"),
+        pytest.param(None, False, True, NONE, id="disabled before the first worker"),
+        pytest.param(NONE, True, True, PYSWARM, id="enabled for containers"),
+        pytest.param(NONE, True, False, OTHERS, id="enabled while no container needs it"),
         pytest.param(PYSWARM, True, False, PYSWARM, id="the containers that needed it are gone"),
-        pytest.param(OTHERS, False, True, NOBODY, id="the administrator disabled it"),
+        pytest.param(OTHERS, False, True, NONE, id="the administrator disabled it"),
     ],
 )
 def test_who_enabled_forwarding(previous: EnabledBy | None, is_enabled: bool, is_needed: bool, expected: EnabledBy):
