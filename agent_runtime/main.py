@@ -108,6 +108,7 @@ async def serve(paths: NodePaths, config: NodeSettings, open_images: Callable[[]
     async with asyncio.TaskGroup() as tasks:
         parts = await put_together(paths, config, open_images, tasks)
         inventory, cgroups = parts.inventory, parts.cgroups
+        await parts.protection.enforce(parts.spawner.pid)
         execs = Execs(parts.preparer, parts.spawner, inventory.joinable, SYSTEM_ENTROPY)
         adjustments = Adjustments(inventory, parts.turns, parts.preparer)
         statistics = Statistics(inventory, cgroups, SYSTEM_CLOCK)
@@ -129,6 +130,7 @@ async def serve(paths: NodePaths, config: NodeSettings, open_images: Callable[[]
         gc.freeze()
         sparing = tasks.create_task(give_back_at_rest(trim_heap), name="memory")
         watching = [tasks.create_task(room.keep(), name="room")] if room else []
+        watching.append(tasks.create_task(parts.protection.run(lambda: parts.spawner.pid), name="protection"))
         await stopping.wait()
         for task in (sparing, *watching):
             task.cancel()

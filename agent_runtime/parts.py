@@ -9,9 +9,10 @@ import socket
 import threading
 from collections.abc import Callable
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 
-from pyswarm.agent_runtime.bundle.build import HostFacts
+from pyswarm.agent_runtime.bundle.build import HostFacts, limits_of
 from pyswarm.agent_runtime.container.adoption import Adoption
 from pyswarm.agent_runtime.container.containers import Containers
 from pyswarm.agent_runtime.container.endings import Endings
@@ -31,6 +32,7 @@ from pyswarm.agent_runtime.container.stopping import Stopping
 from pyswarm.agent_runtime.container.turns import Turns
 from pyswarm.agent_runtime.kernel import cgroup_layout, mounts, syscalls
 from pyswarm.agent_runtime.kernel import numbers as n
+from pyswarm.agent_runtime.kernel.cgroup_limits import Limits
 from pyswarm.agent_runtime.kernel.cgroup_places import Places
 from pyswarm.agent_runtime.kernel.cgroup_view import CgroupView, make_view
 from pyswarm.agent_runtime.kernel.cgroups import Cgroups
@@ -39,6 +41,7 @@ from pyswarm.agent_runtime.kernel.init_program import INIT_PROGRAM
 from pyswarm.agent_runtime.kernel.own_capabilities import own_capabilities
 from pyswarm.agent_runtime.kernel.process import machine_identity
 from pyswarm.agent_runtime.kernel.seccomp import SeccompFilters
+from pyswarm.agent_runtime.protection.node_protection import NodeProtection
 from pyswarm.agent_runtime.volume.mounted import MountedVolumes
 from pyswarm.agent_runtime.volume.mounting import KernelMounting
 from pyswarm.agent_runtime.volume.plugins import Plugins
@@ -67,6 +70,7 @@ class Parts:
     turns: Turns
     stopping: Stopping
     containers: Containers
+    protection: NodeProtection
 
     def close(self) -> None:
         """Let go of everything; containers go on."""
@@ -110,8 +114,10 @@ async def put_together(
         on_lost=lambda: adoption.on_spawner_lost(),
     )
     view = make_view(cgroups.layout, cgroups.parent, paths.run / "runtime/cgroup")
+    protection = NodeProtection(paths, config, cgroups, partial(_own_limits, inventory))
+    protection.priority.lower_own_oom_score()
     host = _host_facts(cgroups, paths, view)
-    preparer = Preparer(state, cgroups, SeccompFilters(paths.runtime / "seccomp"), volumes, host, view)
+    preparer = Preparer(state, cgroups, SeccompFilters(paths.runtime / "seccomp"), volumes, host, view, protection.caps)
     kept = KeptVolumes(preparer, inventory, private=paths.run / "secrets")
     turns = Turns(inventory, tasks)
     mounted = MountedVolumes(volumes, KernelMounting(), Plugins(str(paths.volumes)), tasks)
@@ -159,8 +165,26 @@ async def put_together(
     removals.begin([*state.halves(), *volumes.halves()])
     images.spare(inventory.layers)
     return Parts(
-        images, cgroups, state, volumes, mounted, exits, ooms, spawner, preparer, inventory, turns, stopping, containers
+        images,
+        cgroups,
+        state,
+        volumes,
+        mounted,
+        exits,
+        ooms,
+        spawner,
+        preparer,
+        inventory,
+        turns,
+        stopping,
+        containers,
+        protection,
     )
+
+
+def _own_limits(inventory: Inventory, container_id: str) -> Limits | None:
+    entry = inventory.find(container_id)
+    return None if entry is None else limits_of(entry.record.present_config.limits)
 
 
 def _teller_of_volumes(events: Events) -> Callable[[str, str, str], None]:

@@ -135,6 +135,9 @@ class Execs:
         has_own_home = any(line.startswith("HOME=") for line in given)
         found = self._user(wanted, record.config.groups, root)
         own = spec.process
+        if own.oom_score_adj is None and self._preparer.host.oom_score_adj < 0:
+            # The container is older than the daemons' protection from the OOM killer, which it must not inherit.
+            own = msgspec.structs.replace(own, oom_score_adj=0)
         if config.privileged:
             own = msgspec.structs.replace(
                 own, capabilities=Capabilities(bounding=tuple(sorted(self._preparer.host.capabilities)))

@@ -24,6 +24,7 @@ from pyswarm.agent_runtime.kernel import numbers as n
 from pyswarm.agent_runtime.kernel.cgroups import Cgroups
 from pyswarm.agent_runtime.kernel.process import kernel_version
 from pyswarm.agent_runtime.kernel.seccomp_config import compile_config
+from pyswarm.agent_runtime.protection.container_caps import ContainerCaps
 from pyswarm.proto.codec import kernel_lacks
 from pyswarm.proto.codec.messages import from_message, to_message
 from pyswarm.proto.codec.problems import raise_if_any
@@ -39,10 +40,11 @@ _compiling = threading.Lock()
 
 
 class Grants:
-    def __init__(self, cgroups: Cgroups, state: StateDirectory, host: HostFacts) -> None:
+    def __init__(self, cgroups: Cgroups, state: StateDirectory, host: HostFacts, caps: ContainerCaps | None) -> None:
         self._cgroups = cgroups
         self._state = state
         self._host = host
+        self._caps = caps
 
     @cached_property
     def lacks(self) -> frozenset[str]:
@@ -77,6 +79,8 @@ class Grants:
             parent = cgroup_extras.parent_for(self._cgroups, tuning.cgroup_parent)
             rules = None if wanted.privileged else found.rules
             cgroup_extras.create_apart(self._cgroups, container_id, parent, limits, rules)
+            if self._caps is not None:
+                self._caps.cap_new(container_id)
         else:
             self._cgroups.create(container_id, limits)
         self.tune(container_id, config.tuning)

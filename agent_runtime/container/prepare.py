@@ -30,6 +30,7 @@ from pyswarm.agent_runtime.kernel.cgroup_view import CgroupView
 from pyswarm.agent_runtime.kernel.cgroups import Cgroups
 from pyswarm.agent_runtime.kernel.program import Program
 from pyswarm.agent_runtime.kernel.seccomp import SeccompFilters
+from pyswarm.agent_runtime.protection.container_caps import ContainerCaps
 from pyswarm.agent_runtime.volume.declared import mounts_of
 from pyswarm.agent_runtime.volume.volumes import Volumes
 from pyswarm.proto.codec.name_servers import RESOLVER_FILES
@@ -91,6 +92,7 @@ class Preparer:
     volumes: Volumes
     host: build.HostFacts
     view: CgroupView | None = None
+    caps: ContainerCaps | None = None
     lent: dict[str, Lent] = field(default_factory=dict, init=False, compare=False)
     """By container. Their layers never come again, so nothing is remembered of them."""
     _users: dict[_Wanted, users.ResolvedUser] = field(default_factory=dict, init=False, compare=False)
@@ -101,7 +103,7 @@ class Preparer:
     def grants(self) -> "Grants":
         from pyswarm.agent_runtime.container.grants import Grants
 
-        return Grants(self.cgroups, self.state, self.host)
+        return Grants(self.cgroups, self.state, self.host, self.caps)
 
     def spec_of(self, container_id: str, config: pb.ContainerConfig, image: Mapping[str, Any]) -> Spec:
         """Return the spec of a new container. Raises InvalidArgument for one that could never start on this node."""

@@ -60,6 +60,11 @@ class Cgroups:
         """The parent of containers that the usual one would keep from their devices; it is there while they are."""
         return f"{self.parent}.apart"
 
+    @property
+    def daemons(self) -> str:
+        """The cgroup of the node's daemons, where no service manager has given them one."""
+        return f"{self.parent}.daemons"
+
     @cached_property
     def optional(self) -> dict[str, Path]:
         """The v1 hierarchies in which only containers with a noted place have a directory."""

@@ -1,12 +1,14 @@
-"""Remove a host's cgroups, which a real machine would forget at a reboot."""
+"""Weigh the labs' cgroup, and remove a host's cgroups, which a real machine would forget at a reboot."""
 
 import errno
 import os
 import time
+from contextlib import suppress
 from pathlib import Path
 
 CGROUP_ROOT = Path("/sys/fs/cgroup")
 _GONE_SECONDS = 5.0
+_WEIGHT_IN_PROCESSES = 8
 
 
 def hierarchies() -> list[Path]:
@@ -22,6 +24,26 @@ def hierarchies() -> list[Path]:
 def cgroup_paths(name: str) -> list[Path]:
     """Return the directories called `name` that exist now, over all hierarchies."""
     return [path for path in (root / name for root in hierarchies()) if path.is_dir()]
+
+
+def weigh_labs() -> None:
+    """Give the labs' cgroup the CPU weight of several processes.
+
+    The daemons of every host move into it. With the default weight, all of them together would get no more CPU time
+    than one busy process of this machine.
+    """
+    for root in hierarchies():
+        control = root / "cgroup.subtree_control"
+        if (root / "cpu.shares").exists():
+            file, weight = "cpu.shares", 1024
+        elif control.exists() and "cpu" in control.read_text().split():
+            file, weight = "cpu.weight", 100
+        else:
+            continue
+        # Another lab that goes down removes the cgroup while it is empty. The next host to boot sets the weight again.
+        with suppress(FileNotFoundError):
+            (root / "pyswarm-lab").mkdir(exist_ok=True)
+            (root / "pyswarm-lab" / file).write_text(str(_WEIGHT_IN_PROCESSES * weight))
 
 
 def remove_cgroup_tree(name: str) -> None:

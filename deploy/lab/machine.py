@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from pyswarm.deploy.lab import init
-from pyswarm.deploy.lab.cgroups import remove_cgroup_tree
+from pyswarm.deploy.lab.cgroups import remove_cgroup_tree, weigh_labs
 from pyswarm.deploy.lab.fork_server import ForkServer
 from pyswarm.deploy.lab.process import ProcessHandle, ended_on_failure, only_child
 from pyswarm.deploy.lab.switch import Switch
@@ -58,6 +58,7 @@ class LabHost:
         if self.is_running:
             return
         self._write_disk()
+        weigh_labs()
         # Its own session: closing the terminal that typed `lab up` must not take the host down.
         process = subprocess.Popen(
             [
@@ -96,7 +97,7 @@ class LabHost:
             # The kernel kills a pid namespace with its first process, daemons and containers alike.
             self.init.kill(signal.SIGKILL)
             self.init = None
-        for beside in (".apart", ""):  # the first has containers with devices
+        for beside in (".apart", ".daemons", ""):  # containers with devices, the daemons, all other containers
             remove_cgroup_tree(cgroup_parent(self.lab.name, self.name) + beside)
 
     def environment(self) -> dict[str, str]:

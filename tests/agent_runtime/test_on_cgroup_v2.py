@@ -22,6 +22,7 @@ TESTS = {
     "container/test_adjust.py": "paus or running_container_gets",
     "container/test_statistics.py": "what_was_used",
     "container/test_oom_events.py": "",
+    "protection/test_node_protection.py": "",
 }
 AT_LEAST = 40
 SECONDS = 840

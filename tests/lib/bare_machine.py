@@ -107,5 +107,5 @@ def bare_machine(archive: Path | None, *, at: Path, shown: Path) -> Iterator[Bar
             assert outer.stdout.readline(), "the machine did not start"
             yield BareMachine(int(Path(f"/proc/{outer.pid}/task/{outer.pid}/children").read_text()), cgroup)
     finally:
-        for beside in (".apart", ""):
+        for beside in (".apart", ".daemons", ""):
             remove_cgroup_tree(cgroup + beside)

@@ -42,7 +42,6 @@ def test_a_supervisor_that_hangs_is_replaced(machine: Machine) -> None:
     try:
         before = machine.check(*MAIN_PID)
         assert machine.shell(f"sleep 12; {' '.join(MAIN_PID)}") == before
-        # SIGABRT ends no stopped process: systemd has to go on to SIGKILL.
         machine.check("kill", "-STOP", before.strip())
         until("another pyswarmd runs", lambda: machine.check(*MAIN_PID) not in (before, "0\n"))
     finally:
@@ -88,6 +87,16 @@ def test_limits_are_in_force_and_survive_systemds_restart(machine: Machine, cont
 def test_containers_lack_the_daemons_protection_from_the_oom_killer(machine: Machine, container: str) -> None:
     assert machine.check("cat", f"/proc/{first_process(machine, container)}/oom_score_adj") == "0\n"
     assert machine.check("pyswarm", "container", "exec", container, "cat", "/proc/self/oom_score_adj") == "0\n"
+
+
+def test_the_daemons_have_priority_and_the_containers_a_cap(machine: Machine, container: str) -> None:
+    machine.check("systemctl", "daemon-reload")
+    files = ("memory.min", "pyswarmd.service/memory.min", "pyswarmd.service/cpu.weight")
+    values = machine.check("cat", *(f"/sys/fs/cgroup/system.slice/{file}" for file in files)).split()
+    assert values == [str(192 << 20), str(192 << 20), "1000"]
+    total_bytes = int(machine.check("grep", "MemTotal", "/proc/meminfo").split()[1]) << 10
+    assert total_bytes // 2 < int(machine.check("cat", f"{CGROUPS}/memory.max")) < total_bytes - (192 << 20)
+    assert machine.check("cat", f"{CGROUPS}/pids.max").strip().isdecimal()
 
 
 def test_a_death_for_want_of_memory_is_told(machine: Machine) -> None:

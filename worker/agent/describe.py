@@ -1,6 +1,5 @@
 """What this machine is, for the scheduler: hostname, platform, capacity, and what its administrator says of it."""
 
-import os
 import platform
 import socket
 from collections.abc import Mapping
@@ -8,13 +7,16 @@ from pathlib import Path
 from types import MappingProxyType
 from typing import NamedTuple
 
+from msgspec.structs import replace
+
+from pyswarm.proto.capacity import allocatable, machine_capacity, within_own_container
 from pyswarm.proto.codec.mount_claims import EXCLUSIVE_MOUNTS
 from pyswarm.proto.codec.node_settings.read import USUAL
 from pyswarm.proto.codec.node_settings.record import NodeSettings
 from pyswarm.proto.model.confinement import GPU, Allowance
 from pyswarm.proto.model.networks import DataPath
 from pyswarm.proto.model.objects import NodeDescription
-from pyswarm.proto.model.resources import GenericResource, Platform, Resources
+from pyswarm.proto.model.resources import GenericResource, Platform
 from pyswarm.proto.version import VERSION
 
 
@@ -28,6 +30,7 @@ class DeclaredNode(NamedTuple):
     engine_labels: Mapping[str, str] = MappingProxyType({})
     generic: tuple[GenericResource, ...] = ()
     allowance: Allowance = allowance_in(USUAL)
+    settings: NodeSettings = USUAL
 
 
 NOTHING_DECLARED = DeclaredNode()
@@ -41,7 +44,7 @@ def declared_in(settings: NodeSettings, root: Path | None = None) -> DeclaredNod
         from pyswarm.proto.device_files import offered_devices
 
         generic += tuple(GenericResource(GPU, name=name) for name in sorted(gpus_among(offered_devices(root))))
-    return DeclaredNode(dict(settings.labels), generic, allowance)
+    return DeclaredNode(dict(settings.labels), generic, allowance, settings)
 
 
 def _may_have_gpus(root: Path) -> bool:
@@ -49,25 +52,16 @@ def _may_have_gpus(root: Path) -> bool:
 
 
 def describe_node(declared: DeclaredNode = NOTHING_DECLARED, data_path: DataPath | None = None) -> NodeDescription:
-    """Return the node's description. Capacity is the whole machine's; nothing is held back for the system."""
+    """Return the node's description. `resources` is the whole machine; `allocatable` excludes the reserve."""
+    capacity = replace(machine_capacity(), generic=declared.generic)
     return NodeDescription(
         hostname=socket.gethostname(),
         platform=Platform(architecture=platform.machine(), os=platform.system().lower()),
-        resources=Resources(
-            nano_cpus=len(os.sched_getaffinity(0)) * 1_000_000_000,
-            memory_bytes=os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES"),
-            pids=_processes_max(),
-            generic=declared.generic,
-        ),
+        resources=capacity,
+        allocatable=allocatable(within_own_container(capacity), declared.settings),
         engine_version=VERSION,
         engine_labels=declared.engine_labels,
         data_path=data_path,
         allowance=declared.allowance,
         features=(EXCLUSIVE_MOUNTS,),
     )
-
-
-def _processes_max() -> int:
-    """Return how many processes the kernel allows at once."""
-    limits = [Path("/proc/sys/kernel/pid_max"), Path("/proc/sys/kernel/threads-max")]
-    return min(int(limit.read_text()) for limit in limits)

@@ -151,6 +151,8 @@ class SpawnerClient:
         """Set when the spawner may take messages again, or is gone."""
         self._children: set[int] = set()
         """pidfds of the spawners we have started, to be reaped at their end."""
+        self.pid: int | None = None
+        """The connected spawner's."""
         self.owned: set[str] = set()
         """Containers whose parent the connected spawner is."""
 
@@ -182,7 +184,7 @@ class SpawnerClient:
                     f"the running spawner speaks version {hello['version']}, this daemon {protocol.VERSION}",
                     remedy="Stop the containers it holds, or run the version that started it.",
                 )
-            self.owned = set(hello["containers"])
+            self.pid, self.owned = hello["pid"], set(hello["containers"])
             self._holds_terminals = hello.get("holds_terminals", False)
             self.hands_over_gates = hello.get("hands_over_gates", False)
             self._joins_pids = hello.get("joins_pids", False)
@@ -466,7 +468,7 @@ class SpawnerClient:
             asyncio.get_running_loop().remove_reader(self._connection)
             self._stop_waiting(self._connection)
             self._connection.close()
-            self._connection = None
+            self._connection = self.pid = None
 
     def _reap(self, child: int) -> None:
         os.waitid(os.P_PIDFD, child, os.WEXITED)

@@ -24,6 +24,16 @@ def test_a_node_tells_the_labels_and_resources_of_its_configuration():
     assert told.resources.pids > 100
 
 
+def test_the_reserve_is_taken_from_the_allocatable_resources_and_not_from_the_total():
+    given = {"reserve.memory": "100m", "reserve.pids": 50, "reserve.cpus": 0.5, "node-generic-resources": ["licence=3"]}
+    description = describe_node(declared_in(settings_of(given)))
+    total, allocatable = description.resources, description.allocatable
+    assert replace(total, generic=()) == describe_node().resources
+    assert allocatable.memory_bytes <= total.memory_bytes - (100 << 20)
+    assert allocatable.pids <= total.pids - 50
+    assert (allocatable.nano_cpus, allocatable.generic) == (total.nano_cpus - 500_000_000, total.generic)
+
+
 def test_the_node_itself_may_be_an_extra_host():
     web = a_service("web")
     hosts = ("host.docker.internal:host-gateway", "db:fd00::1")

@@ -1,0 +1,201 @@
+"""Cap the memory and the processes of all containers together, on cgroup v1 and v2. Blocking.
+
+`cap_plan.py` decides the limits. They are written only to cgroups that the runtime itself has created.
+"""
+
+import errno
+import os
+import threading
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
+from pathlib import Path
+
+from pyswarm.agent_runtime.kernel import small_files
+from pyswarm.agent_runtime.kernel.cgroup_layout import Layout
+from pyswarm.agent_runtime.kernel.cgroup_limits import Limits, counter
+from pyswarm.agent_runtime.kernel.cgroups import Cgroups
+from pyswarm.agent_runtime.protection.cap_plan import UNLIMITED, CgroupUsage, plan_limits
+from pyswarm.proto.log import get_logger
+
+log = get_logger(__name__)
+
+_EARLIER_LIMIT = "user.pyswarm.earlier-limit."
+"""An extended attribute of the containers' parent cgroup: the limit that it had before it was first capped."""
+
+
+@dataclass(frozen=True)
+class Controller:
+    """How to limit one resource on this machine."""
+
+    name: str
+    mount: Path
+    limit_file: str
+    unlimited_text: str
+    used: Callable[[Path], int]
+    own_limit: Callable[[Limits], int]
+    granularity: int = 1
+
+    def read_limit(self, cgroup: Path) -> int:
+        return _parse_limit(_read(cgroup / self.limit_file))
+
+    def write_limit(self, cgroup: Path, limit: int) -> None:
+        small_files.tell(cgroup / self.limit_file, (self.unlimited_text if limit >= UNLIMITED else str(limit)).encode())
+
+
+class ContainerCaps:
+    """`caps` has the cap of `memory` and of `pids`, or UNLIMITED. `limits_of` returns a container's own limits."""
+
+    def __init__(self, cgroups: Cgroups, caps: Mapping[str, int], limits_of: Callable[[str], Limits | None]) -> None:
+        self._cgroups, self._caps, self._limits_of = cgroups, caps, limits_of
+        self._controllers = _controllers(cgroups.layout)
+        self._parent_ceilings: dict[str, int] = {}
+        self._deferred: set[str] = set()
+        self._lock = threading.Lock()
+        self.cgroup_count = 1
+        """How many cgroups shared the caps when they were last enforced."""
+
+    @property
+    def is_shared(self) -> bool:
+        """Whether containers outside the parent cgroup share the caps, so that the limits have to follow usage."""
+        return self.cgroup_count > 1 or bool(self._cgroups.places.known)
+
+    def cap_new(self, container_id: str) -> None:
+        """Cap a container outside the parent cgroup before it starts. `enforce` refines the limit. Raises OSError."""
+        top = self._top_of(self._cgroups.place(container_id))
+        for controller in self._controllers:
+            cap, cgroup = self._caps[controller.name], controller.mount / top
+            if cap != UNLIMITED and (limit := controller.read_limit(cgroup)) > cap:
+                others = CgroupUsage(used=controller.used(controller.mount / self._cgroups.parent))
+                controller.write_limit(
+                    cgroup, plan_limits(cap, [CgroupUsage(used=controller.used(cgroup), limit=limit), others])[0]
+                )
+
+    def enforce(self) -> None:
+        """Bring the limits in line with the caps. A failure is logged: containers run without a cap, too."""
+        with self._lock:
+            for controller in self._controllers:
+                try:
+                    self._enforce(controller)
+                except OSError as error:
+                    log.warning("failed to cap all containers together", resource=controller.name, reason=error)
+
+    def _enforce(self, controller: Controller) -> None:
+        cap, parent = self._caps[controller.name], controller.mount / self._cgroups.parent
+        if controller.name not in self._parent_ceilings:
+            self._parent_ceilings[controller.name] = _earlier_limit(controller, parent)
+            if cap == UNLIMITED:
+                controller.write_limit(parent, self._parent_ceilings[controller.name])
+        if cap == UNLIMITED:
+            return
+        usages: dict[Path, CgroupUsage] = {}
+        for cgroup, ceiling in self._ceilings(controller).items():
+            try:
+                limit = controller.read_limit(cgroup)
+                usages[cgroup] = CgroupUsage(used=controller.used(cgroup), limit=limit, ceiling=ceiling or limit)
+            except OSError as error:
+                _raise_unless_removed(error)
+        limits = dict(zip(usages, plan_limits(cap, list(usages.values())), strict=True))
+        for cgroup, limit in limits.items():
+            if abs(limit - usages[cgroup].limit) >= controller.granularity:
+                try:
+                    controller.write_limit(cgroup, limit)
+                except OSError as error:
+                    _raise_unless_removed(error)
+        self._log_deferral(controller.name, is_deferred=any(limit > cap for limit in limits.values()))
+
+    def _ceilings(self, controller: Controller) -> dict[Path, int | None]:
+        """Return the topmost cgroups of ours that hold containers, each with its ceiling if that is known."""
+        cgroups = self._cgroups
+        ceilings: dict[str, int | None] = {cgroups.parent: self._parent_ceilings[controller.name]}
+        for container_id, place in cgroups.places.known.copy().items():
+            top = self._top_of(place)
+            if top == place:
+                limits = self._limits_of(container_id)
+                ceilings[top] = None if limits is None else controller.own_limit(limits)
+            else:
+                ceilings.setdefault(top, UNLIMITED)
+        self.cgroup_count = len(ceilings)
+        return {controller.mount / top: ceiling for top, ceiling in ceilings.items()}
+
+    def _top_of(self, place: str) -> str:
+        """Return the cgroup to limit for a container. Under a parent that belongs to the user, that is its own."""
+        return next((top for top in (self._cgroups.parent, self._cgroups.apart) if place.startswith(f"{top}/")), place)
+
+    def _log_deferral(self, resource: str, *, is_deferred: bool) -> None:
+        if is_deferred and resource not in self._deferred:
+            self._deferred.add(resource)
+            log.warning(
+                "containers already use the system's reserve; they will be capped once they use less",
+                resource=resource,
+                cap=self._caps[resource],
+            )
+        elif not is_deferred and resource in self._deferred:
+            self._deferred.remove(resource)
+            log.info("containers are capped now", resource=resource, cap=self._caps[resource])
+
+
+def _controllers(layout: Layout) -> tuple[Controller, Controller]:
+    def mount(name: str) -> Path:
+        point = layout.v1.get(name, layout.unified)
+        assert point is not None, "a layout has the required controllers"
+        return point
+
+    is_v1 = "memory" in layout.v1
+    memory = Controller(
+        name="memory",
+        mount=mount("memory"),
+        limit_file="memory.limit_in_bytes" if is_v1 else "memory.max",
+        unlimited_text="-1" if is_v1 else "max",
+        used=_unreclaimable_v1 if is_v1 else _unreclaimable_v2,
+        own_limit=lambda limits: limits.memory_bytes or UNLIMITED,
+        granularity=os.sysconf("SC_PAGE_SIZE"),
+    )
+    pids = Controller(
+        name="pids",
+        mount=mount("pids"),
+        limit_file="pids.max",
+        unlimited_text="max",
+        used=lambda cgroup: int(_read(cgroup / "pids.current")),
+        own_limit=lambda limits: _parse_limit(limits.processes),
+    )
+    return memory, pids
+
+
+def _unreclaimable_v1(cgroup: Path) -> int:
+    stat = _read(cgroup / "memory.stat")
+    cache = counter(stat, "total_active_file") + counter(stat, "total_inactive_file")
+    unwritten = counter(stat, "total_dirty") + counter(stat, "total_writeback")
+    return max(0, int(_read(cgroup / "memory.usage_in_bytes")) - max(0, cache - unwritten))
+
+
+def _unreclaimable_v2(cgroup: Path) -> int:
+    stat = _read(cgroup / "memory.stat")
+    cache = counter(stat, "active_file") + counter(stat, "inactive_file") + counter(stat, "slab_reclaimable")
+    unwritten = counter(stat, "file_dirty") + counter(stat, "file_writeback")
+    return max(0, int(_read(cgroup / "memory.current")) - max(0, cache - unwritten))
+
+
+def _earlier_limit(controller: Controller, parent: Path) -> int:
+    """Return the limit that an administrator gave the parent cgroup, and remember it for the next runtime."""
+    attribute = _EARLIER_LIMIT + controller.name
+    try:
+        return int(os.getxattr(parent, attribute))
+    except OSError as error:
+        if error.errno != errno.ENODATA:
+            raise
+    limit = controller.read_limit(parent)
+    os.setxattr(parent, attribute, str(limit).encode())
+    return limit
+
+
+def _parse_limit(text: str) -> int:
+    return UNLIMITED if text.strip() == "max" else min(int(text), UNLIMITED)
+
+
+def _read(path: Path) -> str:
+    return small_files.read(path).decode()
+
+
+def _raise_unless_removed(error: OSError) -> None:
+    if error.errno not in (errno.ENOENT, errno.ENODEV):
+        raise error

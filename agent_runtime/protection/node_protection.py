@@ -1,0 +1,50 @@
+"""Set up the containers' caps and the daemons' priority from the node's settings, and keep them in force."""
+
+import asyncio
+from collections.abc import Callable
+
+from pyswarm.agent_runtime.kernel.cgroup_limits import Limits
+from pyswarm.agent_runtime.kernel.cgroups import Cgroups
+from pyswarm.agent_runtime.protection.cap_plan import UNLIMITED
+from pyswarm.agent_runtime.protection.container_caps import ContainerCaps
+from pyswarm.agent_runtime.protection.daemon_priority import DaemonPriority
+from pyswarm.proto.capacity import allocatable, machine_capacity, system_reserve, within_own_container
+from pyswarm.proto.codec.node_settings.record import NodeSettings
+from pyswarm.proto.own_thread import in_own_thread
+from pyswarm.proto.paths import NodePaths
+
+CHECK_SECONDS = 5
+"""While several cgroups share the caps, those are adjusted every second."""
+
+_CGROUPS_READ_PER_SECOND = 50
+
+
+class NodeProtection:
+    def __init__(
+        self, paths: NodePaths, settings: NodeSettings, cgroups: Cgroups, limits_of: Callable[[str], Limits | None]
+    ) -> None:
+        capacity = within_own_container(machine_capacity())
+        reserve, available = system_reserve(capacity, settings), allocatable(capacity, settings)
+        caps = {
+            "memory": available.memory_bytes if reserve.memory_bytes else UNLIMITED,
+            "pids": available.pids if reserve.pids else UNLIMITED,
+        }
+        self.caps = ContainerCaps(cgroups, caps, limits_of)
+        self.priority = DaemonPriority(paths, cgroups, protected_bytes=capacity.memory_bytes - available.memory_bytes)
+
+    async def run(self, spawner_pid: Callable[[], int | None]) -> None:
+        """Restore whatever is changed. Runs until cancelled."""
+        while True:
+            for _ in range(CHECK_SECONDS):
+                await asyncio.sleep(max(1.0, self.caps.cgroup_count / _CGROUPS_READ_PER_SECOND))
+                if self.caps.is_shared:
+                    await in_own_thread(self.caps.enforce, name="protection")
+            await self.enforce(spawner_pid())
+
+    async def enforce(self, spawner_pid: int | None) -> None:
+        def apply() -> None:
+            self.priority.enforce(spawner_pid)
+            self.caps.enforce()
+
+        # In a thread: lowering a memory limit waits for reclaim, and moving a process waits for every CPU.
+        await in_own_thread(apply, name="protection")
