@@ -1,20 +1,23 @@
 """Real processes that hang are reported and replaced. The tests drive the checks with a clock of their own."""
 
 import asyncio
+import itertools
 import os
 import signal
+import subprocess
+import sys
 from collections.abc import AsyncIterator, Callable, Iterator
 from pathlib import Path
 
 import pytest
-from lib.patience import eventually
+from lib.patience import PATIENCE_SECONDS, eventually
 
 from pyswarm.deploy.lab.cgroups import remove_cgroup_tree
 from pyswarm.proto.paths import NodePaths
 from pyswarm.worker.supervisor import daemons, hang_detection
 from pyswarm.worker.supervisor.daemons import Daemon
 from pyswarm.worker.supervisor.processes import Process
-from pyswarm.worker.supervisor.watchdog import DaemonMonitor
+from pyswarm.worker.supervisor.watchdog import DaemonMonitor, SpawnerMonitor
 
 TESTS = Path(__file__).parents[2]
 
@@ -190,3 +193,40 @@ async def test_a_daemon_that_cannot_be_killed_is_reported_and_abandoned(node: No
     process.signal(signal.SIGKILL)
     await eventually(lambda: node.daemon.unkillable is None)
     assert process.is_replaced
+
+
+@pytest.fixture
+def spawner(node: Node) -> Iterator[subprocess.Popen[bytes]]:
+    """A process that looks like a spawner, and is blocked outside its event loop."""
+    folder = node.paths.run / "runtime"
+    folder.mkdir()
+    (folder / "spawner.sock").touch()
+    program = "import signal; print(flush=True); signal.pause()"
+    with subprocess.Popen([sys.executable, "-I", "-c", program, folder / "scratch"], stdout=subprocess.PIPE) as process:
+        process.stdout.readline()
+        yield process
+        process.kill()
+
+
+async def test_a_blocked_spawner_is_killed_unless_it_may_be_waiting_for_the_runtime(
+    spawner: subprocess.Popen[bytes], node: Node
+):
+    monitor, clock = SpawnerMonitor(node.paths), itertools.count().__next__
+    runtime = await node.start()
+    await node.check_for(1)
+    runtime.signal(signal.SIGSTOP)
+    await node.check_until(lambda: bool(node.monitor.problem))
+    for _ in range(60):
+        await monitor.check(clock, runtime=node.monitor)
+    assert (spawner.poll(), monitor.problem) == (None, "")
+
+    await node.until_replaced(runtime)
+    await node.check_until(lambda: not node.monitor.is_silent)
+    problems = set()
+    for _ in range(60):
+        await monitor.check(clock, runtime=node.monitor)
+        problems.add(monitor.problem)
+    assert "pyswarm-runtime's spawner is blocked" in problems
+    assert spawner.wait(PATIENCE_SECONDS) == -signal.SIGKILL
+    await monitor.check(clock, runtime=node.monitor)
+    assert monitor.problem == ""
