@@ -1,7 +1,8 @@
 """A node goes on with what released versions have stored: journal, tasks, containers, images and volumes.
 
 `released/7de8cba/lab.tar.zst` is the directory of a lab of that version, one manager and one worker, whose plug was
-pulled while services, jobs and volumes were in use.
+pulled while services, jobs and volumes were in use. `released/7e450e6c` is the same lab after an upgrade to that
+version, with overlay networks, an image that only the cluster holds, and standalone containers added.
 """
 
 import subprocess
@@ -14,17 +15,17 @@ from lib.cluster import Cluster
 
 from pyswarm.deploy.lab.lab import Lab
 
-RELEASED = Path(__file__).with_name("released") / "7de8cba"
+RELEASED = Path(__file__).with_name("released")
 REPLICAS = {"everywhere": "2/2", "full": "3/3", "keeper": "1/1", "web_web": "6/6"}
 """What `service ls` said of the services when the plug was pulled."""
 
 
 @pytest.fixture
-def released(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+def released(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     """That lab with its machines switched on again, under the present version."""
     labs = tmp_path_factory.mktemp("labs")
     with (
-        zstandard.open(RELEASED / "lab.tar.zst", "rb") as archive,
+        zstandard.open(RELEASED / request.param / "lab.tar.zst", "rb") as archive,
         subprocess.Popen(["tar", "--xattrs", "-xf", "-", "-C", str(labs)], stdin=subprocess.PIPE) as tar,
     ):
         assert tar.stdin is not None
@@ -41,6 +42,7 @@ def released(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
         lab.down()
 
 
+@pytest.mark.parametrize("released", ["7de8cba"], indirect=True)
 def test_a_node_goes_on_with_what_a_released_version_has_stored(released: Cluster) -> None:
     def kept() -> str:
         """Return what the service `keeper` finds in the volume `kept`, once its next task runs."""
@@ -57,3 +59,21 @@ def test_a_node_goes_on_with_what_a_released_version_has_stored(released: Cluste
     assert (replicas()["nightly"], replicas()["sums"]) == ("0/0 (0/1 completed)", "0/0 (4/4 completed)")
     assert released.pyswarm("secret", "ls", "--format", "{{.Name}}", on="m1").split() == ["db-password.2"]
     assert len(released.pyswarm("image", "ls", "--quiet", on="m1").split()) == 1
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("released", ["7e450e6c"], indirect=True)
+def test_networks_volumes_and_standalone_containers_of_format_2_work_on(released: Cluster) -> None:
+    def output(container: str, *command: str) -> str:
+        return released.pyswarm("exec", container, *command, on="w1")
+
+    def replicas() -> dict[str, str]:
+        listed = released.pyswarm("service", "ls", "--format", "{{.Name}} {{.Replicas}}", on="m1")
+        return dict(line.split(" ", 1) for line in listed.splitlines())
+
+    released.until(lambda: bool(output("shop_db.1", "cat", "/data/rows")), "the database to find its rows")
+    expected = REPLICAS | {"shop_db": "1/1", "shop_front": "2/2"}
+    released.until(lambda: expected.items() <= replicas().items(), "every service to run again")
+    released.until(lambda: bool(output("page", "cat", "/data/page", "/layer")), "the standalone container to restart")
+    released.pyswarm("start", "guest", on="w1")
+    released.until(lambda: output("guest", "wget", "-qO-", "http://shop_front/health") == "ok\n", "the overlay")

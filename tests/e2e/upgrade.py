@@ -1,4 +1,4 @@
-"""A cluster of the release is upgraded node by node under load, and used by both command lines at every stage.
+"""A cluster of each release is upgraded node by node under load, and used by both command lines at every stage.
 
 make test-upgrade      some minutes; its name keeps it out of `make test`
 """
@@ -17,7 +17,7 @@ from lib.cluster import REGISTRY, SERVICE, Cluster, daemon_pid
 from pyswarm.deploy.lab import demo
 from pyswarm.deploy.lab.lab import Lab
 
-RELEASE = "7de8cba"
+FORMAT_1_RELEASE, FORMAT_2_RELEASE = "7de8cba", "7e450e6c"
 IMAGE = f"{REGISTRY}/web:1"
 NEW = ("pyswarm",)
 LONE_PORT, OWN_PORT = 8081, 8082
@@ -119,10 +119,11 @@ class Walk:
 
 
 @pytest.fixture(scope="module")
-def versions(tmp_path_factory: pytest.TempPathFactory) -> tuple[Path, Path]:
-    assert release.is_in_history(RELEASE), f"this clone lacks commit {RELEASE}: `git fetch --unshallow`"
+def versions(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> tuple[Path, Path]:
+    commit = request.param
+    assert release.is_in_history(commit), f"this clone lacks commit {commit}: `git fetch --unshallow`"
     old, new = (tmp_path_factory.mktemp(name) for name in ("old", "new"))
-    return release.built(RELEASE, old), release.importable(release.REPOSITORY, new)
+    return release.built(commit, old), release.importable(release.REPOSITORY, new)
 
 
 @pytest.fixture
@@ -141,6 +142,7 @@ def walk(versions: tuple[Path, Path], tmp_path_factory: pytest.TempPathFactory) 
         lab.down()
 
 
+@pytest.mark.parametrize("versions", [FORMAT_1_RELEASE], indirect=True)
 @pytest.mark.parametrize(("order", "has_firewall"), [("m1 m2 m3 w1", False), ("w1 m3 m2 m1", True)])
 def test_a_cluster_of_the_release_serves_on_while_it_is_upgraded_and_has_networks_then(
     walk: Walk, order: str, has_firewall: bool
@@ -175,6 +177,35 @@ def test_a_cluster_of_the_release_serves_on_while_it_is_upgraded_and_has_network
         assert "Creating network web_default" in walk.deploy(NEW)
     _what_containers_reach(walk)
     _the_old_command_line_drops_nothing(walk)
+
+
+@pytest.mark.parametrize("versions", [FORMAT_2_RELEASE], indirect=True)
+@pytest.mark.parametrize("order", ["m1 m2 m3 w1", "w1 m3 m2 m1"])
+def test_a_cluster_with_networks_and_volumes_serves_on_while_it_is_upgraded(walk: Walk, order: str) -> None:
+    cluster, hosts = walk.cluster, order.split()
+    on_w1 = ("--constraint", "node.hostname==w1", "--update-monitor", "100ms")
+    walk.typed(walk.old, "service", "create", "-q", "--name", "db", *on_w1, "--mount", "src=db,dst=/data", IMAGE)
+    before, database = walk.containers(), cluster.running("db")[0].id
+    cluster.until(lambda: walk.answering(LONE_PORT) == set(hosts), "the mesh")
+    for step, name in enumerate(hosts, start=1):
+        with walk.under_load():
+            walk.upgrade(name)
+            for command_line, on in ((walk.old, _manager(hosts[:step])), (NEW, _manager(hosts[step:]))):
+                walk.use(command_line, on)
+                output = walk.deploy(command_line, on)
+                assert output.count("is unchanged") == 3, output
+        assert walk.containers() == before
+        assert [task.id for task in cluster.running("db")] == [database]
+
+    cluster.until(lambda: _all_report_allocatable(walk), "format 3, and every node to describe itself in it")
+    walk.typed(NEW, "service", "update", "-q", "--mount-add", "src=db,dst=/data,exclusive", "db")
+    assert [task.host for task in cluster.running("db")] == ["w1"]
+    _what_containers_reach(walk)
+
+
+def _all_report_allocatable(walk: Walk) -> bool:
+    nodes = json.loads(walk.typed(NEW, "node", "inspect", *walk.cluster.lab.hosts))
+    return all(node["Description"].get("Allocatable") for node in nodes)
 
 
 def _manager(hosts: Sequence[str]) -> str:

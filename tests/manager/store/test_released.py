@@ -2,10 +2,12 @@
 
 `released/7de8cba` is of the version of that commit: `pyswarm backup` of a cluster of one manager and one worker, with
 replicated and global services, jobs, a schedule, a stack, a secret and configs, and the key that opens it.
+`released/7e450e6c` is the same cluster after an upgrade to that version, with a stack on overlay networks added.
 """
 
 from pathlib import Path
 
+import pytest
 from lib.backups import CLOCK
 
 from pyswarm.manager.member.restore import restore
@@ -23,16 +25,27 @@ DIGEST = "83965a8f2283d850fbf725a2cfede1ab4964388e15b276681824877402777385"
 SERVICES = {"full": 3, "nightly": 0, "everywhere": 2, "sums": 0, "web_web": 6, "keeper": 1}
 """How many tasks of each ran."""
 
+FORMAT_2_DIGEST = "8e0b503b147872f4516e8f9d70f6ea56eb74f2d25450c10cb244b2a028b6dbb7"
+FORMAT_2_SERVICES = SERVICES | {"shop_front": 2, "shop_db": 1}
 
-def test_the_state_has_the_bytes_and_the_fingerprint_that_it_was_released_with() -> None:
-    with BackupReader(RELEASED / "cluster-backup", parse_key((RELEASED / "backup.key").read_text())) as backup:
+
+@pytest.mark.parametrize(
+    ("commit", "digest", "services"),
+    [("7de8cba", DIGEST, SERVICES), ("7e450e6c", FORMAT_2_DIGEST, FORMAT_2_SERVICES)],
+    ids=["format 1", "format 2"],
+)
+def test_the_state_has_the_bytes_and_the_fingerprint_that_it_was_released_with(
+    commit: str, digest: str, services: dict[str, int]
+) -> None:
+    folder = RELEASED.with_name(commit)
+    with BackupReader(folder / "cluster-backup", parse_key((folder / "backup.key").read_text())) as backup:
         pieces = list(backup.pieces())
     store = Store()
     store.restore(backup.facts.version, pieces)
-    assert store.digest() == DIGEST
+    assert store.digest() == digest
     assert b"".join(store.snapshot()) == b"".join(pieces)
     seen = store.view
-    assert {service.spec.name: seen.running_of_service(service.id) for service in seen.services()} == SERVICES
+    assert {service.spec.name: seen.running_of_service(service.id) for service in seen.services()} == services
 
 
 def test_a_cluster_is_made_of_it_with_all_that_it_had(tmp_path: Path) -> None:
