@@ -8,6 +8,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from itertools import count
 from pathlib import Path
+from typing import TypeVar
 
 from pyswarm.agent_runtime.builder.bases import Bases
 from pyswarm.agent_runtime.builder.conversation import Conversation, StepFailed, Told
@@ -28,9 +29,12 @@ from pyswarm.agent_runtime.image.manifest import chain_ids, this_architecture
 from pyswarm.agent_runtime.image.pull import KeyedLocks, first_of
 from pyswarm.agent_runtime.image.store import ImageStore
 from pyswarm.agent_runtime.parts import Parts
+from pyswarm.agent_runtime.threads import to_its_end
 from pyswarm.proto.codec.dockerfile.instructions import parse_dockerfile
 from pyswarm.proto.errors import FailedPrecondition, SwarmError
 from pyswarm.proto.v1 import build_pb2 as pb
+
+T = TypeVar("T")
 
 
 @dataclass(frozen=True)
@@ -41,6 +45,7 @@ class Builder:
     parts: Parts
     folders: Folders
     turns: KeyedLocks = field(default_factory=KeyedLocks)
+    planning: asyncio.Lock = field(default_factory=asyncio.Lock)
 
     async def build(self, request: pb.BuildRequest, talk: Conversation) -> pb.BuildResult:
         """Raises SwarmError, OSError."""
@@ -51,11 +56,13 @@ class Builder:
             scratch = await kept.enter_async_context(self.folders.scratch())
             sources = Sources(request, talk, self.store.web, self.folders, kept, scratch)
             text = (await sources.dockerfile()).decode("utf-8", "replace")
-            dockerfile = parse_dockerfile(text, request.dockerfile or "Dockerfile")
+            dockerfile = await self._in_thread(partial(parse_dockerfile, text, request.dockerfile or "Dockerfile"))
             bases = Bases(self.store, talk, hold, pulls=request.pull)
-            while not isinstance(
-                planned := plan(dockerfile, options, {wish: each.config for wish, each in bases.images.items()}), Plan
-            ):
+            while True:
+                configs = {wish: each.config for wish, each in bases.images.items()}
+                planned = await self._in_thread(partial(plan, dockerfile, options, configs))
+                if isinstance(planned, Plan):
+                    break
                 await bases.get(planned.images)
             for warning in planned.warnings:
                 await talk.say(warning=warning)
@@ -75,6 +82,11 @@ class Builder:
                     told.status(f"naming to {name} done")
                     self.parts.inventory.events.tell_of("image", "tag", image.id, {"name": name})
             return pb.BuildResult(image_id=image.id, digest=image.digest, names=names)
+
+    async def _in_thread(self, work: Callable[[], T]) -> T:
+        """Parse or plan off the event loop, for one build at a time: more threads would only starve the loop."""
+        async with self.planning:
+            return await to_its_end(work)
 
     async def _export(self, stack: Stack, talk: Conversation, scratch: Path) -> None:
         async with (

@@ -1,5 +1,6 @@
 """Images without a Dockerfile: of a container as it is now, or of a tar; and what a container has changed."""
 
+import asyncio
 import os
 from collections.abc import AsyncGenerator, AsyncIterator
 from contextlib import aclosing, asynccontextmanager, suppress
@@ -78,7 +79,8 @@ class Taking:
         names = [image_name(request.name)] if request.name else []
         record = self.parts.inventory.record(request.id)
         given = normalised_settings(read_json(request.config_json or b"{}", "the config"))
-        config = changed_config(merged(merged(record.created.image, _own_config(record)), given), request.changes)
+        unchanged = merged(merged(record.created.image, _own_config(record)), given)
+        config = await asyncio.to_thread(changed_config, unchanged, request.changes)
         async with self.store.making.holding() as hold, self.folders.scratch() as scratch:
             base = await self.store.resolve(record.created.image_id)
             made, blobs = made_of(base.config), self.store.making.blobs_of(base)
@@ -126,7 +128,8 @@ class Taking:
         """Raises SwarmError, OSError."""
         names = [image_name(request.name)] if request.name else []
         platform = parse_platform(request.platform, Platform(this_architecture()))
-        document = {"architecture": platform.architecture, "os": "linux", "config": changed_config({}, request.changes)}
+        config = await asyncio.to_thread(changed_config, {}, request.changes)
+        document = {"architecture": platform.architecture, "os": "linux", "config": config}
         if request.address and not is_web_address(request.address):
             raise InvalidArgument(f"{request.address} is no HTTP address", remedy="Begin it with https://.")
         comment = request.comment or f"Imported from {without_login(request.address) or '-'}"

@@ -62,7 +62,7 @@ class Directory:
                 places = range(await _hand_on_list(_listed(stream), send))
             else:
                 files = await _all_listed(stream)
-                places = sieve.kept(files)
+                places = await asyncio.to_thread(sieve.kept, files)
                 await _hand_on_list(_each([files[place] for place in places]), send)
             pieces = _Pieces({places[entry]: entry for entry in await wanted()}, send)
             await _contents(stream, list(pieces.entries), pieces.take)

@@ -2,6 +2,7 @@
 
 from pyswarm.cli.flags import build
 from pyswarm.proto.codec.dockerfile import addresses, flags, instructions, lines, patterns, values, words
+from pyswarm.proto.codec.dockerfile.budget import Budget
 from pyswarm.proto.codec.dockerfile.place import Place
 
 _PLACE = Place("Dockerfile", 1, ("RUN x",))
@@ -22,7 +23,7 @@ _OF_THE_CODEC = {
     "values.py:cut_keyword": values.cut_keyword,
     "values.py:cut_flags": lambda text: values.cut_flags(f"--{text}", "\\"),
     "values.py:raw_words": lambda text: values.raw_words(text, "\\"),
-    "words.py:expand": lambda text: words.expand(text, {"A": "x"}, _PLACE),
+    "words.py:expand": lambda text: words.expand(text, {"A": "x"}, _PLACE, budget=Budget()),
 }
 PARSERS = {
     **{f"proto/codec/dockerfile/{name}": parser for name, parser in _OF_THE_CODEC.items()},

@@ -42,7 +42,11 @@ async def bring_up_to_date(folder: Path, talk: Conversation, context: str, only:
     async with talk.asking(files=pb.FilesQuestion(context=context, only=only)) as question:
         entries = await _listed(question)
         links = (os.fsdecode(each.path) for each in entries if stat.S_ISLNK(each.mode))
-        if not only or "/" in map(clean_path, only) or not is_reached(links, only):
+        if (
+            not only
+            or "/" in map(clean_path, only)
+            or not await to_its_end(partial(is_reached, links, only), takes_long=True)
+        ):
             return await _follow(folder, entries, question)
         await _received(question, [], entries, -1)
     # Nobody can tell what a source needs that leads through a link.

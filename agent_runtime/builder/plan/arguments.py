@@ -3,6 +3,7 @@
 from collections.abc import Iterable, Mapping
 
 from pyswarm.agent_runtime.builder.plan.steps import Options
+from pyswarm.proto.codec.dockerfile.budget import Budget
 from pyswarm.proto.codec.dockerfile.instructions import FRONTEND_REMEDY, Dockerfile, is_our_frontend
 from pyswarm.proto.codec.dockerfile.lines import Instruction
 from pyswarm.proto.codec.dockerfile.settings import Settings
@@ -14,7 +15,7 @@ _PROXIES = ("http_proxy", "https_proxy", "ftp_proxy", "no_proxy", "all_proxy")
 _YEAR_10000 = 253402300800
 
 
-def outer(dockerfile: Dockerfile, options: Options) -> dict[str, str]:
+def outer(dockerfile: Dockerfile, options: Options, budget: Budget) -> dict[str, str]:
     """Return the variables of FROM lines. Raises InvalidArgument."""
     frontend = options.arguments.get("BUILDKIT_SYNTAX")
     if frontend and not is_our_frontend(frontend):
@@ -29,7 +30,7 @@ def outer(dockerfile: Dockerfile, options: Options) -> dict[str, str]:
             if name in options.arguments:
                 found[name] = options.arguments[name]
             elif equals:
-                found[name] = expand(default, found, instruction.place, dockerfile.escape)
+                found[name] = expand(default, found, instruction.place, dockerfile.escape, budget=budget)
     return found
 
 
@@ -47,6 +48,7 @@ def declare(
             declared[name] = value
             settings.variables[name] = settings.env.get(name, value)
         told.append(name if value is None else f"{name}={value}")
+        settings.budget.charge_texts(told[-1:], instruction.place)
     return f"ARG {' '.join(told)}"
 
 

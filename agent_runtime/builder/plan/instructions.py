@@ -4,11 +4,14 @@ from collections.abc import Iterable, Iterator, Mapping
 
 from pyswarm.agent_runtime.builder.plan import arguments
 from pyswarm.agent_runtime.builder.plan.actions import Scope, copy_of, run_of
-from pyswarm.agent_runtime.builder.plan.steps import Folder, Step
+from pyswarm.agent_runtime.builder.plan.steps import Copy, Folder, Step
 from pyswarm.proto.codec.dockerfile.addresses import without_login
 from pyswarm.proto.codec.dockerfile.lines import Instruction
 from pyswarm.proto.codec.dockerfile.place import InvalidDockerfile
 from pyswarm.proto.errors import InvalidArgument
+
+_STEPS_PER_INSTRUCTION = 100
+_STEPS_PER_PATTERN_CHARACTER = 4
 
 
 def steps_of(
@@ -30,12 +33,19 @@ def steps_of(
 def _step(instruction: Instruction, scope: Scope, declared: dict[str, str], outer: Mapping[str, str]) -> Step:
     keyword, place, settings = instruction.keyword, instruction.place, scope.settings
     written = without_login(instruction.written)
+    # Each mount is resolved in the working directory, and compared with the mounts before it.
+    flag_count = len(instruction.flags)
+    flag_steps = (flag_count + 1) * (len(settings.directory) + flag_count)
+    settings.budget.charge_steps(_STEPS_PER_INSTRUCTION + flag_steps, place)
     if keyword == "RUN":
         run = run_of(instruction, scope)
+        # The history repeats the arguments and the command, and the step's key repeats the user.
+        settings.budget.charge_texts((*run.env, *declared.values(), *run.words, run.user), place)
         given = [f"|{len(declared)}", *(f"{name}={value}" for name, value in declared.items())] if declared else []
         return Step(written, place, " ".join(("RUN", *given, *run.words, "# buildkit")), run, written)
     if keyword in ("COPY", "ADD"):
         copy = copy_of(instruction, scope)
+        settings.budget.charge_steps(_STEPS_PER_PATTERN_CHARACTER * _pattern_length(copy), place)
         flags = [f"--{name}={value}" for name, value in (("chown", copy.owner), ("chmod", copy.mode)) if value]
         sources = [f"<<{each.name}" if each.kind == "text" else without_login(each.value) for each in copy.sources]
         destination = settings.expanded(instruction.values[-1], instruction)
@@ -49,3 +59,8 @@ def _step(instruction: Instruction, scope: Scope, declared: dict[str, str], oute
     if keyword == "WORKDIR" and settings.directory != "/":
         return Step(written, place, history, Folder(settings.directory, settings.user), history)
     return Step(written, place, "" if keyword == "ONBUILD" else history)  # BuildKit writes none, either
+
+
+def _pattern_length(copy: Copy) -> int:
+    """Return the characters that are later matched against the files of a context."""
+    return sum(len(source.value) for source in copy.sources if source.kind != "text") + sum(map(len, copy.excludes))

@@ -28,6 +28,7 @@ from pyswarm.agent_runtime.builder.plan.steps import (
 )
 from pyswarm.agent_runtime.bundle.defaults import PATH
 from pyswarm.proto.codec.dockerfile.addresses import IMAGE
+from pyswarm.proto.codec.dockerfile.budget import Budget, BudgetExceeded
 from pyswarm.proto.codec.dockerfile.flags import Platform, parse_platform
 from pyswarm.proto.codec.dockerfile.instructions import Dockerfile, flags_of, parse_instructions
 from pyswarm.proto.codec.dockerfile.lines import Instruction
@@ -40,7 +41,10 @@ from pyswarm.proto.errors import InvalidArgument
 
 LAYERS_MAX = 125
 """Docker runs no image of more."""
+IMAGES_MAX = 256
+"""Different images that one build may use: all are pulled at the same time."""
 _DEPTH_MAX = 100
+_STEPS_PER_TRIGGER_CHARACTER = 4
 
 Bases = Mapping[Wish, Mapping[str, Any]]
 """The configs of images."""
@@ -51,6 +55,8 @@ def plan(dockerfile: Dockerfile, options: Options, bases: Bases) -> Plan | Wante
     planner = _Planner(dockerfile, options, bases)
     try:
         target = planner.stage(_target(dockerfile, options), dockerfile.stages[-1].start)
+    except BudgetExceeded:
+        raise
     except InvalidDockerfile:
         # What seems wrong may be right with the variables of an image that is not known yet.
         if not planner.wanted:
@@ -69,7 +75,7 @@ def _target(dockerfile: Dockerfile, options: Options) -> int:
     names = [stage.name for stage in dockerfile.stages]
     for name in filter(None, (options.target, *options.no_cache_stages)):
         if name.lower() not in names:
-            near = get_close_matches(name.lower(), names, n=1)
+            near = get_close_matches(name.lower()[:100], names, n=1)
             known = ", ".join(filter(None, names))
             remedy = f"Did you mean {near[0]}?" if near else f"There are: {known}." if known else "None has a name."
             raise InvalidArgument(f'target stage "{name}" could not be found', remedy=remedy)
@@ -88,7 +94,9 @@ class _Planner:
         self._declared: dict[int, dict[str, str]] = {}
         self._layers: dict[int, int] = {}
         self._under_way: list[int] = []
-        self.outer = arguments.outer(dockerfile, options)
+        self._wishes: set[Wish] = set()
+        self._budget = Budget()
+        self.outer = arguments.outer(dockerfile, options, self._budget)
         self.stages: dict[int, Stage] = {}
         self.wanted: dict[Wish, Any] = {}
 
@@ -113,10 +121,11 @@ class _Planner:
         base, first = self._base(written.name if is_replaced else name, platform, number, start)
         document = self._document(base, platform)
         config = {"WorkingDir": "/"} if base is None else dict(document["config"])
+        self._charge_inherited(config, base, start)
         triggers = parse_instructions(config.pop("OnBuild", None) or (), f"ONBUILD of {name}")
         if not any(line.startswith("PATH=") for line in config.get("Env") or ()):
             config["Env"] = [*(config.get("Env") or ()), f"PATH={PATH}"]
-        settings = Settings(config, self._file.escape)
+        settings = Settings(config, self._budget, self._file.escape)
         declared = self._declared[number] = dict(self._declared[base] if isinstance(base, int) else {})
         settings.variables = declared | settings.env
         own = Platform(document["architecture"], document.get("variant", ""))
@@ -129,9 +138,17 @@ class _Planner:
         is_cached = not options.no_cache and written.name not in map(str.lower, options.no_cache_stages)
         return Stage(base, tuple(_numbered(steps, label)), document, is_cached)
 
+    def _charge_inherited(self, config: Mapping[str, Any], base: Wish | int | None, start: Instruction) -> None:
+        """Count what a stage copies from its base: many stages may have the same one."""
+        for member in ("Env", "Labels", "ExposedPorts", "Volumes", "OnBuild"):
+            self._budget.charge_texts(config.get(member) or (), start.place)
+        self._budget.charge_texts(self._declared[base] if isinstance(base, int) else (), start.place)
+        trigger_length = sum(map(len, config.get("OnBuild") or ()))
+        self._budget.charge_steps(_STEPS_PER_TRIGGER_CHARACTER * trigger_length, start.place)
+
     def _base_of(self, start: Instruction) -> tuple[str, Platform]:
         name, wanted = (
-            expand(word, self.outer, start.place, self._file.escape)
+            expand(word, self.outer, start.place, self._file.escape, budget=self._budget)
             for word in (start.values[0], flags_of(start).get("platform", [""])[0])
         )
         if not name:
@@ -161,6 +178,10 @@ class _Planner:
             return None
         with _placed(asker, name):
             wish = Wish(reference if _is_id(reference) else str(parse_reference(reference)), platform)
+        self._wishes.add(wish)
+        if len(self._wishes) > IMAGES_MAX:
+            message = asker.place.show(f"the build uses more than {IMAGES_MAX} different images", name)
+            raise BudgetExceeded(message, remedy="Split it into several builds.")
         if wish not in self._bases:
             self.wanted.setdefault(wish, asker.place)
         return wish

@@ -6,7 +6,7 @@ from difflib import get_close_matches
 
 from msgspec import Struct
 
-from pyswarm.proto.codec.dockerfile.lines import Instruction, heredoc_name, read_lines
+from pyswarm.proto.codec.dockerfile.lines import INSTRUCTIONS_MAX, Instruction, heredoc_name, read_lines
 from pyswarm.proto.codec.dockerfile.place import InvalidDockerfile
 
 _COPYING = ("chown", "chmod", "link", "exclude")
@@ -78,7 +78,11 @@ def parse_dockerfile(text: str, file: str = "Dockerfile") -> Dockerfile:
 
 def parse_instructions(texts: Iterable[str], what: str) -> list[Instruction]:
     """Return instructions that stand by themselves, as an image's triggers do. Raises InvalidDockerfile."""
-    found = [instruction for text in texts for instruction in read_lines(text, what).instructions]
+    found: list[Instruction] = []
+    for text in texts:
+        found += read_lines(text, what).instructions
+        if len(found) > INSTRUCTIONS_MAX:
+            raise InvalidDockerfile(f"{what} has more than {INSTRUCTIONS_MAX:,} instructions", remedy="Join some.")
     for instruction in found:
         check(instruction)
     return found

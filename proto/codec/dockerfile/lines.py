@@ -10,12 +10,18 @@ from pyswarm.proto.codec.dockerfile.values import cut_flags, cut_keyword, raw_wo
 from pyswarm.proto.codec.dockerfile.words import unquoted
 
 BYTES_MAX = 4 * 1024 * 1024
+LINES_MAX = 200_000
+INSTRUCTIONS_MAX = 10_000
+INSTRUCTION_CHARACTERS_MAX = 1024 * 1024
+WORDS_MAX = 100_000
+"""Flags and values of all instructions. Each takes far more memory than the characters that it is written with."""
 
 _DIRECTIVE = re.compile(r"#\s*+([a-zA-Z][a-zA-Z0-9]*+)\s*+=(.+)")
 _DIRECTIVES = ("syntax", "escape", "check")
 _HEREDOC = re.compile(r"\d*+<<(-?)\s*+([^<]+)")
 _HEREDOC_MARK = re.compile(r"\d*+<<-?")
 _WITH_HEREDOCS = ("ADD", "COPY", "RUN")
+_USE_FILES = "Move scripts and data into files of the context, and COPY them."
 
 
 class Heredoc(Struct, frozen=True):
@@ -58,12 +64,15 @@ def read_lines(text: str, file: str = "Dockerfile") -> Lines:
     """Return the instructions of a text, whether or not anybody knows them. Raises InvalidDockerfile."""
     if len(text) > BYTES_MAX:
         raise InvalidDockerfile(f"{file} is longer than {BYTES_MAX >> 20} MiB", remedy="Is it a Dockerfile at all?")
+    if text.count("\n") > LINES_MAX:
+        raise InvalidDockerfile(f"{file} has more than {LINES_MAX:,} lines", remedy=_USE_FILES)
     rows = text.removeprefix("\ufeff").split("\n")
     if not rows[-1]:
         rows.pop()
     directives = _directives(rows, file)
     escape = directives["escape"][0] if "escape" in directives else "\\"
-    instructions, warnings, at = [], [], 0
+    instructions: list[Instruction] = []
+    warnings, at, word_count = [], 0, 0
     while at < len(rows):
         start = at
         written, at, has_gap = _joined(rows, at, escape)
@@ -74,7 +83,14 @@ def read_lines(text: str, file: str = "Dockerfile") -> Lines:
             raise place.error("the instruction holds a NUL character", "Save the file as UTF-8.", "\0")
         if has_gap:
             warnings.append(f"{file}:{start + 1}: an empty line continues the instruction")
+        if len(written) > INSTRUCTION_CHARACTERS_MAX:
+            raise place.error(f"the instruction is longer than {INSTRUCTION_CHARACTERS_MAX:,} characters", _USE_FILES)
+        if len(instructions) == INSTRUCTIONS_MAX:
+            raise place.error(f"the file has more than {INSTRUCTIONS_MAX:,} instructions", _USE_FILES)
         instruction = _instruction(written, place, escape)
+        word_count += len((instruction.trigger or instruction).values) + len((instruction.trigger or instruction).flags)
+        if word_count > WORDS_MAX:
+            raise place.error(f"the instructions up to here have more than {WORDS_MAX:,} arguments", _USE_FILES)
         heredocs, at = _heredocs(instruction, rows, at, escape)
         if instruction.keyword == "RUN" and any("\r\n" in each.written for each in heredocs):
             warnings.append(

@@ -11,6 +11,14 @@ from typing import NamedTuple
 from pyswarm.proto.codec.dockerfile.settings import clean_path
 from pyswarm.proto.errors import InvalidArgument
 
+PATTERNS_MAX = 10_000
+PATTERN_CHARACTERS_MAX = 4096
+IGNORE_FILE_CHARACTERS_MAX = 1024 * 1024
+STEPS_PER_PATH_MAX = 5000
+"""How many patterns may be tried on a path on average, once the first `_FREE_STEPS` are used up."""
+
+_FREE_STEPS = 500_000
+_FEWER_PATTERNS = "Name directories instead of their files, and use `**` only where it is needed."
 _ANY_DEPTH = "**"
 Children = Callable[[str], Iterable[tuple[str, bool]]]
 """Returns the names in a directory ("" is the top), each with whether it is a directory itself."""
@@ -46,8 +54,20 @@ def ignore_patterns(text: str) -> list[str]:
             ".dockerignore holds a NUL character: no file would be left out",
             remedy="Save it as UTF-8. PowerShell's `>` writes UTF-16.",
         )
-    lines = (line for line in text.removeprefix("\ufeff").replace("\r", "\n").split("\n") if not line.startswith("#"))
-    return [line.strip() for line in lines if line.strip() not in ("", "!")]
+    if len(text) > IGNORE_FILE_CHARACTERS_MAX:
+        raise InvalidArgument(
+            f".dockerignore is longer than {IGNORE_FILE_CHARACTERS_MAX:,} characters", remedy=_FEWER_PATTERNS
+        )
+    patterns: list[str] = []
+    lines = text.removeprefix("\ufeff").replace("\r\n", "\n").replace("\r", "\n").split("\n")
+    for number, line in enumerate(lines, start=1):
+        if not line or line.startswith("#") or line.strip() in ("", "!"):
+            continue
+        if len(line) > PATTERN_CHARACTERS_MAX or len(patterns) == PATTERNS_MAX:
+            limits = f"{PATTERNS_MAX:,} patterns of at most {PATTERN_CHARACTERS_MAX:,} characters each"
+            raise InvalidArgument(f".dockerignore:{number}: the limit is {limits}", remedy=_FEWER_PATTERNS)
+        patterns.append(line.strip())
+    return patterns
 
 
 class State(NamedTuple):
@@ -64,10 +84,21 @@ class Patterns:
     def __init__(self, patterns: Sequence[str]) -> None:
         self._takes_back = [pattern.startswith("!") for pattern in patterns]
         self._names = [_names(pattern.removeprefix("!").strip()) for pattern in patterns]
+        self._wildcards = {name for names in self._names for name in names if has_wildcard(name)}
+        self._steps_left = _FREE_STEPS
         self.top = self._settled(-1, ((number, 0) for number, names in enumerate(self._names) if names))
 
     def below(self, state: State, name: str, *, keeps_all: bool = False) -> State:
-        """Return the state of what has this name in a directory. `keeps_all`: also patterns that a later one beats."""
+        """Return the state of what has this name in a directory. `keeps_all`: also patterns that a later one beats.
+
+        Raises InvalidArgument when the patterns take too long to match.
+        """
+        self._steps_left += STEPS_PER_PATH_MAX - len(state.going)
+        if self._steps_left < 0:
+            raise InvalidArgument(
+                f"the patterns of .dockerignore or COPY take more than {STEPS_PER_PATH_MAX:,} steps for each file",
+                remedy=_FEWER_PATTERNS,
+            )
         if not state.going:
             return state
         moved = []
@@ -75,7 +106,7 @@ class Patterns:
             wanted = self._names[number][used]
             if wanted == _ANY_DEPTH:
                 moved += [(number, used), (number, used + 1)]
-            elif fnmatchcase(name, wanted):
+            elif fnmatchcase(name, wanted) if wanted in self._wildcards else name == wanted:
                 moved.append((number, used + 1))
         return self._settled(state.last, moved, keeps_all)
 

@@ -6,6 +6,7 @@ from typing import Any
 
 import msgspec
 
+from pyswarm.proto.codec.dockerfile.budget import Budget
 from pyswarm.proto.codec.dockerfile.instructions import flags_of, parse_instructions
 from pyswarm.proto.codec.dockerfile.lines import Instruction
 from pyswarm.proto.codec.dockerfile.values import cut_keyword
@@ -17,6 +18,7 @@ from pyswarm.proto.errors import InvalidArgument
 SHELL = ("/bin/sh", "-c")
 _CHANGES = ("CMD", "ENTRYPOINT", "ENV", "EXPOSE", "HEALTHCHECK", "LABEL", "ONBUILD", "STOPSIGNAL", "USER", "VOLUME")
 _PORTS = re.compile(r"(\d{1,5})(?:-(\d{1,5}))?(?:/(tcp|udp|sctp)?)?")
+_STEPS_PER_PORT = 10
 _TIMES = {
     "interval": "Interval",
     "timeout": "Timeout",
@@ -39,7 +41,8 @@ def clean_path(path: str, start: str = "/") -> str:
 class Settings:
     """The `config` object of an image while instructions change it. `arguments` are variables that it does not keep."""
 
-    def __init__(self, config: Mapping[str, Any], escape: str = "\\") -> None:
+    def __init__(self, config: Mapping[str, Any], budget: Budget, escape: str = "\\") -> None:
+        self.budget = budget
         self._config = {name: dict(value) if isinstance(value, dict) else value for name, value in config.items()}
         self._escape = escape
         self._has_own_command = False
@@ -68,7 +71,7 @@ class Settings:
         return tuple(self._config.get("Shell") or SHELL)
 
     def expanded(self, word: str, instruction: Instruction, *, quotes: bool = True) -> str:
-        return expand(word, self.variables, instruction.place, self._escape, quotes=quotes)
+        return expand(word, self.variables, instruction.place, self._escape, budget=self.budget, quotes=quotes)
 
     def apply(self, instruction: Instruction) -> str:
         """Change the config; return what BuildKit would write into the image's history. Raises InvalidDockerfile."""
@@ -77,7 +80,9 @@ class Settings:
             "SHELL": self._shell, "EXPOSE": self._expose, "VOLUME": self._volumes, "HEALTHCHECK": self._health,
             "USER": self._user, "WORKDIR": self._directory, "STOPSIGNAL": self._signal, "ONBUILD": self._trigger,
         }  # fmt: skip
-        return f"{instruction.keyword} {changes[instruction.keyword](instruction)}"
+        history = f"{instruction.keyword} {changes[instruction.keyword](instruction)}"
+        self.budget.charge_texts((history,), instruction.place)
+        return history
 
     def _pairs(self, instruction: Instruction) -> str:
         words = [self.expanded(value, instruction) for value in instruction.values]
@@ -119,6 +124,7 @@ class Settings:
                 first, last = (int(match[1]), int(match[2] or match[1])) if match else (1, 0)
                 if match is None or not first <= last <= 65535:
                     raise instruction.place.error(f"invalid port: {word}", "Write 80, 53/udp or 7000-7010.", value)
+                self.budget.charge_steps(_STEPS_PER_PORT * (last - first + 1), instruction.place)
                 ports |= {f"{port}/{match[3] or 'tcp'}": {} for port in range(first, last + 1)}
         self._add("ExposedPorts", ports)
         return f"map[{' '.join(f'{port}:{{}}' for port in sorted(ports))}]"
@@ -143,6 +149,7 @@ class Settings:
         return self.user
 
     def _directory(self, instruction: Instruction) -> str:
+        self.budget.charge_steps(len(self.directory), instruction.place)
         self._config["WorkingDir"] = clean_path(self.expanded(instruction.values[0], instruction), self.directory)
         return self.directory
 
@@ -183,7 +190,7 @@ def _quoted(words: Iterable[str]) -> str:
 
 def changed_config(config: Mapping[str, Any], changes: Sequence[str]) -> dict[str, Any]:
     """Return a `config` object after the instructions of `--change`. Raises InvalidDockerfile."""
-    settings = Settings(config)
+    settings = Settings(config, Budget())
     for instruction in parse_instructions(changes, "--change"):
         if instruction.keyword not in (*_CHANGES, "WORKDIR"):
             remedy = f"There are {', '.join(_CHANGES)} and WORKDIR."

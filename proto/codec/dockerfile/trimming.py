@@ -1,12 +1,14 @@
 """The patterns of `${a#b}`, `${a%b}` and `${a/b/c}`: `*` is any text, `?` any letter.
 
-A pattern is the runs of letters between its stars. Each run is looked for once, so that no pattern takes long.
+A pattern is the runs of letters between its stars. Each run is looked for once, so `steps_to_match` bounds the work.
 """
 
 from collections.abc import Sequence
 
 _Run = Sequence[str | None]
 """None stands for any letter."""
+
+_STEPS_PER_POSITION = 6
 
 
 def trimmed(value: str, pattern: str, *, at_end: bool, longest: bool) -> str:
@@ -32,6 +34,13 @@ def replaced(value: str, pattern: str, other: str, *, everywhere: bool) -> str:
         if not everywhere or at == len(value):
             break
     return "".join(parts) + value[at:]
+
+
+def steps_to_match(value: str, pattern: str, *, is_anchored: bool) -> int:
+    """Return an upper bound on the letters that are compared. `is_anchored`: for trimming, not for replacing."""
+    runs = _runs(pattern)
+    positions = 1 if is_anchored and len(runs) == 1 else len(value) + len(runs)
+    return positions * (max(map(len, runs)) + _STEPS_PER_POSITION)
 
 
 def _runs(pattern: str) -> list[_Run]:

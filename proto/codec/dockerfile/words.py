@@ -3,8 +3,9 @@
 import re
 from collections.abc import Mapping
 
+from pyswarm.proto.codec.dockerfile.budget import Budget
 from pyswarm.proto.codec.dockerfile.place import InvalidDockerfile, Place
-from pyswarm.proto.codec.dockerfile.trimming import replaced, trimmed
+from pyswarm.proto.codec.dockerfile.trimming import replaced, steps_to_match, trimmed
 
 LENGTH_MAX = 1 << 20
 """Of what a word becomes: `ENV a=$a$a` doubles it with each line."""
@@ -19,18 +20,24 @@ def unquoted(word: str) -> str:
     return _QUOTED.sub(lambda match: match[1] or "", word)
 
 
-def expand(word: str, variables: Mapping[str, str], place: Place, escape: str = "\\", *, quotes: bool = True) -> str:
+def expand(
+    word: str, variables: Mapping[str, str], place: Place, escape: str = "\\", *, budget: Budget, quotes: bool = True
+) -> str:
     """Return what a word stands for. Without `quotes` these are letters as any other, as in a heredoc.
 
     Raises InvalidDockerfile.
     """
     if not any(letter in word for letter in ("$", "'", '"', escape)):
         return word
-    return _Reader(word, variables, place, escape, quotes).until("")
+    budget.charge_steps(len(word), place)
+    return _Reader(word, variables, place, escape, quotes, budget).until("")
 
 
 class _Reader:
-    def __init__(self, text: str, variables: Mapping[str, str], place: Place, escape: str, quotes: bool) -> None:
+    def __init__(
+        self, text: str, variables: Mapping[str, str], place: Place, escape: str, quotes: bool, budget: Budget
+    ) -> None:
+        self._budget = budget
         self._text = text
         self._variables = variables
         self._place = place
@@ -100,6 +107,7 @@ class _Reader:
         self._length += len(value)
         if self._length > LENGTH_MAX:
             raise self._error(f"a word becomes longer than {LENGTH_MAX} characters", "Put it into a file.", start)
+        self._budget.charge_texts((value,), self._place)
         return value
 
     def _braced(self, start: int) -> str:
@@ -130,6 +138,8 @@ class _Reader:
         is_doubled = self._peek() == operator
         self._at += is_doubled
         pattern = self.until("/" if operator == "/" else "}", start, is_pattern=True)
+        self._budget.charge_steps(2 * len(pattern), self._place)
+        self._budget.charge_steps(steps_to_match(value, pattern, is_anchored=operator != "/"), self._place)
         if operator != "/":
             return trimmed(value, pattern, at_end=operator == "%", longest=is_doubled)
         other = self.until("}", start)

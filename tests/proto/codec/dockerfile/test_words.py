@@ -2,6 +2,7 @@
 
 import pytest
 
+from pyswarm.proto.codec.dockerfile.budget import Budget
 from pyswarm.proto.codec.dockerfile.flags import changed_mode
 from pyswarm.proto.codec.dockerfile.patterns import ignore_patterns, is_reached, walk
 from pyswarm.proto.codec.dockerfile.place import InvalidDockerfile, Place
@@ -24,13 +25,13 @@ _VARIABLES = {"a": "foo.bar.baz", "e": ""}
     ],
 )
 def test_a_word_is_expanded(word: str, expanded: str) -> None:
-    assert expand(word, _VARIABLES, _PLACE) == expanded
+    assert expand(word, _VARIABLES, _PLACE, budget=Budget()) == expanded
 
 
 @pytest.mark.parametrize("word", ["${a", "${}", "${a:x}", "${a^}", "${e:?}", "${u?why}", "'a", '"a', "${a:-" * 99])
 def test_a_word_that_cannot_be_expanded_is_refused(word: str) -> None:
     with pytest.raises(InvalidDockerfile):
-        expand(word, _VARIABLES, _PLACE)
+        expand(word, _VARIABLES, _PLACE, budget=Budget())
 
 
 def test_a_variable_cannot_double_for_ever() -> None:
