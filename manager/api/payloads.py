@@ -4,8 +4,9 @@ What a secret holds comes in once and never goes out here; only `dispatcher/serv
 need it.
 """
 
-from collections.abc import Sequence
-from typing import Any
+import asyncio
+from collections.abc import Callable, Iterable, Sequence
+from typing import Any, TypeVar
 
 from msgspec.structs import replace
 
@@ -32,6 +33,8 @@ from pyswarm.proto.model.spec import ConfigSpec, SecretSpec
 from pyswarm.proto.v1 import control_pb2 as pb
 from pyswarm.proto.v1 import types_pb2
 
+T = TypeVar("T")
+
 
 def secret_spec(message: types_pb2.SecretSpec, data: bytes) -> SecretSpec:
     """Return a valid spec. Raises InvalidArgument."""
@@ -47,6 +50,11 @@ def config_spec(message: types_pb2.ConfigSpec) -> ConfigSpec:
     return spec
 
 
+async def off_loop_for_templates(template_drivers: Iterable[str], validate: Callable[[], T]) -> T:
+    """Run `validate`, in a thread if it renders templates: each may take half a second, and Raft needs the loop."""
+    return await asyncio.to_thread(validate) if any(template_drivers) else validate()
+
+
 class PayloadMethods:
     """Mixed into the Control servicer."""
 
@@ -56,7 +64,10 @@ class PayloadMethods:
     _entropy: Entropy
 
     async def CreateSecret(self, request: pb.CreateSecretRequest, context: Any) -> types_pb2.Secret:
-        return to_message(await self._create(secret_spec(request.spec, request.data)), types_pb2.Secret)
+        spec = await off_loop_for_templates(
+            [request.spec.template_driver], lambda: secret_spec(request.spec, request.data)
+        )
+        return to_message(await self._create(spec), types_pb2.Secret)
 
     async def UpdateSecret(self, request: pb.UpdateSecretRequest, context: Any) -> types_pb2.Secret:
         labels = dict(request.labels)
@@ -81,7 +92,8 @@ class PayloadMethods:
         return pb.ListSecretsResponse(secrets=[to_message(s, types_pb2.Secret) for s in found], version=seen.version)
 
     async def CreateConfig(self, request: pb.CreateConfigRequest, context: Any) -> types_pb2.Config:
-        return to_message(await self._create(config_spec(request.spec)), types_pb2.Config)
+        spec = await off_loop_for_templates([request.spec.template_driver], lambda: config_spec(request.spec))
+        return to_message(await self._create(spec), types_pb2.Config)
 
     async def UpdateConfig(self, request: pb.UpdateConfigRequest, context: Any) -> types_pb2.Config:
         labels = dict(request.labels)

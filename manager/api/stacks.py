@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from pyswarm.manager.api.payloads import config_spec, secret_spec
+from pyswarm.manager.api.payloads import config_spec, off_loop_for_templates, secret_spec
 from pyswarm.manager.explain.differences import differences
 from pyswarm.manager.explain.preview import Forecast, changed_specs, forecast
 from pyswarm.manager.orchestrator.stacks import StackChange, StackDecision, apply_stack, remove_stack, rollback_stack
@@ -34,7 +34,7 @@ class StackMethods:
     _clock: Clock
 
     async def ApplyStack(self, request: pb.ApplyStackRequest, context: Any) -> pb.ApplyStackResponse:
-        return await self._write(self._applied(request))
+        return await self._write(await self._validated(request))
 
     async def RollbackStack(self, request: pb.RollbackStackRequest, context: Any) -> pb.ApplyStackResponse:
         return await self._write(lambda seen: rollback_stack(seen, request.name, new_id=self._entropy.new_id))
@@ -44,11 +44,17 @@ class StackMethods:
         return pb.RemoveStackResponse(changes=removed.changes)
 
     async def PlanStack(self, request: pb.ApplyStackRequest, context: Any) -> pb.StackPlan:
+        decide = await self._validated(request)
         await self._consensus.read_barrier()
         seen = self._store.view
-        plan, outcome = self._applied(request)(seen)
+        plan, outcome = decide(seen)
         # It takes the decisions of a whole deploy: nothing to keep the event loop waiting for.
         return await asyncio.to_thread(_plan_message, seen, plan, outcome, self._clock.now())
+
+    async def _validated(self, request: pb.ApplyStackRequest) -> Callable[[Snapshot], StackDecision]:
+        drivers = [secret.spec.template_driver for secret in request.secrets]
+        drivers += [config.template_driver for config in request.configs]
+        return await off_loop_for_templates(drivers, lambda: self._applied(request))
 
     def _applied(self, request: pb.ApplyStackRequest) -> Callable[[Snapshot], StackDecision]:
         """Return the decision; raise InvalidArgument for what no view can make right."""

@@ -9,7 +9,7 @@ from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import AbstractAsyncContextManager, nullcontext
 from typing import Any, cast
 
-from pyswarm.manager.api.payloads import config_spec, secret_spec
+from pyswarm.manager.api.payloads import config_spec, off_loop_for_templates, secret_spec
 from pyswarm.manager.api.selection import one_config, one_secret, one_service
 from pyswarm.manager.orchestrator import services
 from pyswarm.manager.orchestrator.secrets import create_payload, relabel_payload, remove_payload
@@ -47,7 +47,10 @@ class WriteMethods:
 
     async def _write_each(self, writes: Sequence[pb.ClusterWrite]) -> list[pb.WriteResult]:
         async with self._one_by_one(any(map(_is_judged_by_others, writes))):
-            decisions = [_decision(write, self._entropy.new_id) for write in writes]
+            drivers = (w.create_secret.spec.template_driver or w.create_config.spec.template_driver for w in writes)
+            decisions = await off_loop_for_templates(
+                drivers, lambda: [_decision(write, self._entropy.new_id) for write in writes]
+            )
             results: list[pb.WriteResult] = []
             while len(results) < len(decisions):
                 rest = decisions[len(results) :]

@@ -23,7 +23,9 @@ class NewFiles:
         if self.may_have_come:
             self.may_have_come = False
             values = values_of(task, self._at.node_id, self._at.node)
-            self._signals_due |= set(self._at.secrets.replace(task.task.id, with_values(task, values), values))
+            secrets, spec = self._at.secrets, with_values(task, values)
+            signals = await secrets.off_loop_for_templates(spec, lambda: secrets.replace(task.task.id, spec, values))
+            self._signals_due |= set(signals)
         for signal in sorted(self._signals_due):
             log.info("files were replaced", task=task.task.id, signal=signal)
             try:

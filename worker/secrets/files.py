@@ -21,6 +21,7 @@ import subprocess
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
 from pathlib import Path
+from typing import TypeVar
 
 from pyswarm.proto.codec.payload_template import filled_payload
 from pyswarm.proto.errors import NotFound, SwarmError, Unavailable
@@ -29,6 +30,8 @@ from pyswarm.proto.model.spec import ConfigReference, ContainerSpec, Mount, Secr
 from pyswarm.proto.model.states import MountType
 
 log = get_logger(__name__)
+
+T = TypeVar("T")
 
 MOUNT_SECONDS_MAX = 10.0
 
@@ -45,6 +48,7 @@ class SecretFiles:
         self._payloads: dict[str, bytes] = {}
         self._is_ready = False
         self._getting_ready = asyncio.Lock()
+        self._rendering = asyncio.Lock()
 
     # -- what managers send
 
@@ -72,10 +76,21 @@ class SecretFiles:
             NotFound, InvalidArgument: a template asks for what the task does not have.
             OSError: there is no memory for them.
         """
-        references: tuple[Reference, ...] = (*spec.secrets, *spec.configs)
-        if not references:
+        if not spec.secrets and not spec.configs:
             return ()
         await self._ready()
+        return await self.off_loop_for_templates(spec, partial(self._write, task_id, spec, values))
+
+    async def off_loop_for_templates(self, spec: ContainerSpec, work: Callable[[], T]) -> T:
+        """Do `work` on a task's files; in a thread, one task at a time, if it has templates: each may take 0.5 s."""
+        references: tuple[Reference, ...] = (*spec.secrets, *spec.configs)
+        if not any(isinstance(self._payloads.get(payload_id(each)), Template) for each in references):
+            return work()
+        async with self._rendering:
+            return await asyncio.to_thread(work)
+
+    def _write(self, task_id: str, spec: ContainerSpec, values: Mapping[str, str]) -> tuple[Mount, ...]:
+        references: tuple[Reference, ...] = (*spec.secrets, *spec.configs)
         folder = self._directory / task_id
         folder.mkdir(exist_ok=True, mode=0o700)
         shared = _shared_directories(spec)

@@ -20,6 +20,8 @@ CHARACTERS_MAX = 4 * 1024**2
 DEPTH_MAX = 64
 NODES_MAX = 100_000
 """Nodes of one document once every alias is expanded."""
+EXPANDED_CHARACTERS_MAX = 16 * 1024**2
+"""Of all values once every alias is expanded, and again of all that variables add."""
 
 COMPLAINTS_MAX = 30
 """Told at once; what comes after them is not looked for."""
@@ -42,10 +44,11 @@ class Place:
 
 @dataclass(frozen=True)
 class Extent:
-    """How many nodes there are below and including one, aliases expanded, and how deep they nest."""
+    """How many nodes there are below and including one, aliases expanded, how deep they nest, and their characters."""
 
     size: int = 1
     height: int = 1
+    characters: int = 0
 
 
 @dataclass(frozen=True)
@@ -236,6 +239,7 @@ class _Composer:
             extent = _grown(extent, value, place)
             if not isinstance(key, Scalar) or key.is_null:
                 raise failure(key.place, "a key must be text", "Quote it if it is meant as text.")
+            extent = replace(extent, characters=extent.characters + len(key.text))
             if key.text == "<<" and key.is_plain:
                 merged += _merge_sources(value, key.place)
                 continue
@@ -259,8 +263,11 @@ def _too_deep(place: Place) -> InvalidStackFile:
 
 
 def _grown(extent: Extent, child: Node, place: Place) -> Extent:
-    below = Extent() if isinstance(child, Scalar) else child.extent
-    grown = Extent(extent.size + below.size, max(extent.height, below.height + 1))
+    below = Extent(characters=len(child.text)) if isinstance(child, Scalar) else child.extent
+    grown = Extent(extent.size + below.size, max(extent.height, below.height + 1), extent.characters + below.characters)
+    if grown.characters > EXPANDED_CHARACTERS_MAX:
+        message = f"more than {EXPANDED_CHARACTERS_MAX:,} characters once aliases are expanded"
+        raise failure(place, message, "Put a long text that many services use into a config.")
     if grown.size > NODES_MAX:
         raise failure(place, f"more than {NODES_MAX} values once aliases are expanded", "Use fewer aliases.")
     if grown.height > DEPTH_MAX:

@@ -36,6 +36,7 @@ def parse_dot_env(file: str, text: str, environment: Mapping[str, str]) -> dict[
     text = text.replace("\r\n", "\n").replace("\r", "\n")
     values: dict[str, str] = {}
     known = ChainMap(dict(environment), values)
+    interpolation = Interpolation(known)
     places = _Places(file, text)
     position = _after(_BETWEEN, text, 0)
     while position < len(text):
@@ -46,7 +47,6 @@ def parse_dot_env(file: str, text: str, environment: Mapping[str, str]) -> dict[
             raise failure(place, f'"{line[0] if line else ""}" gives no variable a value', "Write NAME=VALUE.")
         position = name.end()
         if name["gives"]:
-            interpolation = Interpolation(known)
             value, position = _value(text, position, interpolation, place)
             interpolation.check_required()
             values[name["name"]] = value

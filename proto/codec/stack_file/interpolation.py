@@ -15,6 +15,7 @@ from collections.abc import Mapping
 from dataclasses import replace
 
 from pyswarm.proto.codec.stack_file.document import (
+    EXPANDED_CHARACTERS_MAX,
     Node,
     Place,
     Scalar,
@@ -39,6 +40,7 @@ class Interpolation:
         self._environment = environment
         self.unset: list[tuple[str, Place]] = []
         self._missing: list[InvalidStackFile] = []
+        self._added_characters = 0
 
     @property
     def warnings(self) -> list[str]:
@@ -79,6 +81,10 @@ class Interpolation:
             result.append(text[position:dollar])
             unset = len(self.unset)
             value, position = self._variable(text, dollar + 1, place, depth)
+            self._added_characters += len(value)
+            if self._added_characters > EXPANDED_CHARACTERS_MAX:
+                message = f"the variables up to here expand to more than {EXPANDED_CHARACTERS_MAX:,} characters"
+                raise failure(place, message, "Put long texts into configs or secrets.")
             length += len(result[-1])
             if len(self.unset) > unset:
                 gaps.append(length)

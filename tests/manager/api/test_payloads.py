@@ -17,6 +17,7 @@ from pyswarm.manager.store.changes import Create
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import Writer
+from pyswarm.proto.codec import validate_payload
 from pyswarm.proto.entropy import SYSTEM_ENTROPY
 from pyswarm.proto.errors import AlreadyExists, InvalidArgument, NotFound, OutOfSequence
 from pyswarm.proto.model.objects import Task
@@ -99,3 +100,22 @@ async def test_the_view_of_a_backup_that_is_given_up_is_freed_beside_the_event_l
     await backup.aclose()
     async with asyncio.timeout(PATIENCE_SECONDS):
         assert await asyncio.wrap_future(freed_by) != threading.get_ident()
+
+
+@pytest.mark.parametrize("in_stack", [False, True])
+async def test_templates_are_not_rendered_on_the_event_loop(
+    control: ControlServicer, monkeypatch: pytest.MonkeyPatch, in_stack: bool
+):
+    threads: list[threading.Thread] = []
+    monkeypatch.setattr(
+        validate_payload,
+        "template_problems",
+        lambda _: threads.append(threading.current_thread()) or (),
+    )
+    spec = types_pb2.ConfigSpec(name="shop_site", data=b"{{.Task.Slot}}", template_driver="golang")
+    if in_stack:
+        await control.ApplyStack(pb.ApplyStackRequest(name="shop", configs=[spec]), None)
+    else:
+        await control.CreateConfig(pb.CreateConfigRequest(spec=spec), None)
+    assert threads
+    assert threading.current_thread() not in threads

@@ -4,12 +4,14 @@ import os
 import subprocess
 from collections.abc import AsyncIterator
 from pathlib import Path
+from threading import get_ident
 
 import pytest
 from msgspec.structs import replace
 
 from pyswarm.proto.errors import InvalidArgument, NotFound, Unavailable
 from pyswarm.proto.model.spec import ConfigReference, ContainerSpec, FileTarget, SecretReference
+from pyswarm.worker.secrets import files as files_module
 from pyswarm.worker.secrets.files import SecretFiles, Template
 
 pytestmark = pytest.mark.kernel
@@ -152,3 +154,10 @@ async def test_a_new_version_that_cannot_be_filled_in_leaves_the_file_as_it_is(f
     (directory,) = await files.write("t1", IN_PLACE, {})
     assert files.replace("t1", _in_version("s2"), {}) == ()
     assert (Path(directory.source) / "key").read_bytes() == b"old"
+
+
+async def test_templates_are_not_rendered_on_the_event_loop(files: SecretFiles, monkeypatch: pytest.MonkeyPatch):
+    monkeypatch.setattr(files_module, "filled_payload", lambda *_, **__: str(get_ident()).encode())
+    files.take({"s1": b"K", "c1": Template(b"{{.Task.Slot}}")})
+    _, mount = await files.write("t1", SPEC, {})
+    assert int(Path(mount.source).read_text()) != get_ident()
