@@ -73,24 +73,39 @@ class Images:
 
     async def _have_unless_stalled(self, reference: str) -> Fetched:
         """As `have`, but cancel a pull that makes no progress if the node has the image."""
+
+        async def outcome() -> Fetched | SwarmError | OSError:
+            try:
+                return await self.have(reference)
+            except (SwarmError, OSError) as error:
+                return error  # raised outside: the group would wrap it
+
         status = self.status(reference)
-        pull = asyncio.create_task(self.have(reference), name=f"pull-{reference}")
-        try:
-            while True:
+        async with asyncio.TaskGroup() as group:
+            pull = group.create_task(outcome(), name=f"pull-{reference}")
+            while not pull.done():
                 bytes_before, was_unpacking = status.current_bytes, status.is_unpacking
-                if (await asyncio.wait([pull], timeout=LOCAL_FALLBACK_SECONDS))[0]:
-                    return pull.result()
-                if was_unpacking or status.is_unpacking or status.current_bytes - bytes_before >= PROGRESS_BYTES_MIN:
-                    continue
-                if (local := await self._local(reference)) is not None:
-                    remark = f"no progress for {LOCAL_FALLBACK_SECONDS:g} s ({status.reason()})"
-                    log.warning("using the image that is here", image=reference, reason=remark)
-                    return Fetched(
-                        local, f"{remark}; it runs this node's own copy", stands_in=_lacks_name(local, reference)
-                    )
-        finally:
-            if pull.cancel():
-                await asyncio.wait([pull])
+                await asyncio.wait([pull], timeout=LOCAL_FALLBACK_SECONDS)
+                has_advanced = status.current_bytes - bytes_before >= PROGRESS_BYTES_MIN
+                is_stalled = not (pull.done() or has_advanced or was_unpacking or status.is_unpacking)
+                if is_stalled and (fallback := await self._fallback(reference, status)) is not None:
+                    pull.cancel()
+                    return fallback
+        if isinstance(result := pull.result(), Exception):
+            raise result
+        return result
+
+    async def _fallback(self, reference: str, status: PullStatus) -> Fetched | None:
+        try:
+            local = await self._local(reference)
+        except SwarmError as error:
+            log.warning("cannot look for a local copy of an image", image=reference, reason=error.message)
+            return None
+        if local is None:
+            return None
+        reason = f"no progress for {LOCAL_FALLBACK_SECONDS:g} s ({status.reason()})"
+        log.warning("using the image that is here", image=reference, reason=reason)
+        return Fetched(local, f"{reason}; it runs this node's own copy", stands_in=_lacks_name(local, reference))
 
     async def keep(self, reference: str) -> None:
         """See to it that an image is here by this name. One that is causes no pull, and so no event of one."""

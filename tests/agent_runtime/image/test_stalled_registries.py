@@ -2,14 +2,14 @@
 
 import asyncio
 import os
-from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import asynccontextmanager, suppress
+from collections.abc import AsyncIterator
 from pathlib import Path
 
 import pytest
 from lib.faulty_registry import faulty_registry
 from lib.oci_images import entry, layer_tar, make_image
 from lib.patience import eventually
+from lib.stalling_server import Respond, give_no_token, raw_server, say_nothing, trickle
 
 from pyswarm.agent_runtime.image import retries, web
 from pyswarm.agent_runtime.image.manifest import Descriptor
@@ -21,45 +21,11 @@ from pyswarm.proto.v1 import runtime_pb2 as pb
 
 BASE = layer_tar(entry("base", os.urandom(200_000)))
 IMAGE = make_image(BASE, layer_tar(entry("top", os.urandom(50_000))))
-Respond = Callable[[bytes, asyncio.StreamWriter], Awaitable[None]]
 
 
 @pytest.fixture(autouse=True)
 def short_timeouts(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(retries, "RETRY", Backoff(first_seconds=0.001, cap_seconds=0.01))
-
-
-@asynccontextmanager
-async def raw_server(respond: Respond) -> AsyncIterator[str]:
-    """Yield the address of a server that passes the first bytes of each connection to `respond` and keeps it open."""
-
-    async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        with suppress(ConnectionError):
-            await respond(await reader.read(4096), writer)
-            await reader.read()
-        writer.close()
-
-    async with await asyncio.start_server(serve, "127.0.0.1", 0) as server:
-        yield f"127.0.0.1:{server.sockets[0].getsockname()[1]}"
-
-
-async def say_nothing(request: bytes, writer: asyncio.StreamWriter) -> None:
-    """Accept and never answer."""
-
-
-async def give_no_token(request: bytes, writer: asyncio.StreamWriter) -> None:
-    if not request.startswith(b"GET /token"):
-        realm = f"http://127.0.0.1:{writer.get_extra_info('sockname')[1]}/token"
-        writer.write(f'HTTP/1.1 401 No\r\nWWW-Authenticate: Bearer realm="{realm}"\r\nConnection: close\r\n'.encode())
-        writer.write(b"Content-Length: 0\r\n\r\n")
-
-
-async def trickle(writer: asyncio.StreamWriter) -> None:
-    writer.write(b"HTTP/1.1 200 OK\r\nContent-Length: 1000000\r\n\r\n")
-    while True:
-        writer.write(b" ")
-        await writer.drain()
-        await asyncio.sleep(0.01)
 
 
 async def trickle_manifest(request: bytes, writer: asyncio.StreamWriter) -> None:
