@@ -21,6 +21,8 @@ from pyswarm.manager.api.networks import NetworksServicer
 from pyswarm.manager.api.raft import RaftMembershipServicer
 from pyswarm.manager.api.raft_status import CONFIRM_TIMEOUT_SECONDS, RaftOperationsServicer
 from pyswarm.manager.ca.renewal import check_renewable
+from pyswarm.manager.clock.cluster_clock import ClusterClock
+from pyswarm.manager.clock.monitor import ClockMonitor
 from pyswarm.manager.config import ManagerConfig
 from pyswarm.manager.dispatcher.serving.hub import DispatcherEdge
 from pyswarm.manager.dispatcher.serving.identity_guard import DuplicateFilter
@@ -49,7 +51,7 @@ from pyswarm.proto.clock import SYSTEM_CLOCK
 from pyswarm.proto.codec.messages import from_message
 from pyswarm.proto.entropy import SYSTEM_ENTROPY
 from pyswarm.proto.errors import STATE_ANEW, FailedPrecondition, PermissionDenied, SwarmError
-from pyswarm.proto.identity import CertificateExpired, check_time
+from pyswarm.proto.identity import check_time
 from pyswarm.proto.instance import check_not_duplicate
 from pyswarm.proto.log import get_logger
 from pyswarm.proto.model.objects import ManagerStatus, Node, Object
@@ -98,18 +100,26 @@ class ManagerDaemon:
         """The certificate that others see: the node's, until this manager has its own."""
         self._admission = Admission(config, open_api=self._open_api)
         self._member = Member(config.raft_id, config.node_id, config.raft_addr, config.api_addr)
-        self._store = Store()
+        self._clock = ClusterClock(SYSTEM_CLOCK)
+        self._clock_monitor = ClockMonitor(
+            self._clock,
+            node_id=config.node_id,
+            agents=lambda: self._edge.nodes.clocks if self._edge is not None else None,
+        )
+        self._store = Store(clock=self._clock)
         self._broker = LogBroker(store=self._store, entropy=SYSTEM_ENTROPY)
         self._edge: DispatcherEdge | None = None
         self._engine: RaftEngine | None = None
-        self._leaders_ca = LeadersCA(self._leadership, shown=lambda: self._shown, open_api=self._open_api)
+        self._leaders_ca = LeadersCA(
+            self._leadership, shown=lambda: self._shown, open_api=self._open_api, clock=self._clock
+        )
 
     async def run(self) -> None:
         """Run until cancelled. Raises when this manager must stop taking part in consensus."""
         check_not_duplicate(self._config.paths)
         self._must_remember()
         keys = await self._open_keys()
-        certificate = ManagerCertificate(keys, ask=self._leaders_ca.certify)
+        certificate = ManagerCertificate(keys, ask=self._leaders_ca.certify, clock=self._clock)
         self._shown = certificate.certificates
         engine = self._engine = await self._become_a_member(keys)
         # What was restored stays for long: a walk of the collector over a million objects holds up the loop for 0.6 s,
@@ -120,9 +130,10 @@ class ManagerDaemon:
                 group.create_task(engine.run(), name="consensus")
                 group.create_task(collect_now_and_then(), name="garbage")
                 group.create_task(self._stop_if_duplicate(), name="duplicate-check")
+                group.create_task(self._clock_monitor.run(engine), name="clock-monitor")
                 if self._config.join_remote:
                     await self._admission.join(self._member, self._shown)
-                writer = Writer(engine, self._store, clock=SYSTEM_CLOCK, entropy=SYSTEM_ENTROPY)
+                writer = Writer(engine, self._store, clock=self._clock, entropy=SYSTEM_ENTROPY)
                 if self._config.is_first:
                     await self._plant_initial_objects(engine, writer, keys.kek)
                 lock = Autolock(
@@ -221,6 +232,7 @@ class ManagerDaemon:
             settings=config.raft_settings,
             is_removed=self._is_blacklisted,
             check_time=self._check_time,
+            clocks=self._clock_monitor,
         )
 
     async def _plant_initial_objects(self, engine: RaftEngine, writer: Writer, kek: Kek) -> None:
@@ -265,12 +277,12 @@ class ManagerDaemon:
         The unix socket comes last: that it answers means the manager is ready.
         """
         config, store = self._config, self._store
-        parts: dict[str, Any] = {"store": store, "writer": writer, "clock": SYSTEM_CLOCK, "entropy": SYSTEM_ENTROPY}
+        parts: dict[str, Any] = {"store": store, "writer": writer, "clock": self._clock, "entropy": SYSTEM_ENTROPY}
         broker = self._broker
         control = ControlServicer(consensus=engine, **parts)
         networks = NetworksServicer(store=store, writer=writer, consensus=engine, entropy=SYSTEM_ENTROPY)
         images = ClusterImagesServicer(
-            store=store, writer=writer, consensus=engine, clock=SYSTEM_CLOCK, edge=lambda: self._edge
+            store=store, writer=writer, consensus=engine, clock=self._clock, edge=lambda: self._edge
         )
         membership = RaftMembershipServicer(consensus=engine, writer=writer, ping=self._ping)
         operations = RaftOperationsServicer(
@@ -291,7 +303,8 @@ class ManagerDaemon:
             lambda s: raft_pb2_grpc.add_RaftMembershipServicer_to_server(membership, s),
             lambda s: raft_pb2_grpc.add_RaftOperationsServicer_to_server(operations, s),
         ]
-        ca = CAServicer(**parts)
+        issuing = {**parts, "check_time": self._clock_monitor.check_trusted}
+        ca = CAServicer(**issuing)
         self._leaders_ca.here = ca.renew
         for_nodes: list[AddServicer] = [
             lambda s: ca_pb2_grpc.add_CAServicer_to_server(ca, s),
@@ -300,16 +313,16 @@ class ManagerDaemon:
             lambda s: logs_pb2_grpc.add_LogBrokerServicer_to_server(LogBrokerServicer(broker), s),
         ]
         for_strangers: list[AddServicer] = [
-            lambda s: ca_pb2_grpc.add_BootstrapServicer_to_server(BootstrapServicer(**parts), s)
+            lambda s: ca_pb2_grpc.add_BootstrapServicer_to_server(BootstrapServicer(**issuing), s)
         ]
         mutual = LeaderForwarder(self._leadership, self._open_api, refusal=lambda: engine.removal)
         bootstrap = LeaderForwarder(self._leadership, self._open_bootstrap, refusal=lambda: engine.removal)
-        local_ca = LocalCAServicer(node_id=config.node_id, **parts)
+        local_ca = LocalCAServicer(node_id=config.node_id, **issuing)
         for_administrators: list[AddServicer] = [
             *for_people,
             lambda s: ca_pb2_grpc.add_LocalCAServicer_to_server(local_ca, s),
         ]
-        gate = Gate(Door.MUTUAL, cluster_id=config.cluster_id, is_blacklisted=self._is_blacklisted)
+        gate = Gate(Door.MUTUAL, cluster_id=config.cluster_id, is_blacklisted=self._is_blacklisted, clock=self._clock)
         duplicates = DuplicateFilter(lambda: self._edge.nodes.identities if self._edge is not None else None)
         api = build_server(gate, [*for_people, *for_nodes], interceptors=[mutual, duplicates])
         add_secure_port(api, config.api_listen, server_credentials(self._shown))
@@ -341,10 +354,10 @@ class ManagerDaemon:
             yield leadership.leader.api_addr if leadership.leader is not None else None
 
     def _check_time(self, certificate_pem: bytes) -> None:
-        """Let managers meet whose certificates have expired: only together can they renew them."""
+        """Let managers meet whose certificates are expired or not valid yet: only together can they renew them."""
         try:
-            check_time(certificate_pem, now=SYSTEM_CLOCK.now())
-        except CertificateExpired as error:
+            check_time(certificate_pem, now=self._clock.now())
+        except PermissionDenied as error:
             try:
                 check_renewable(self._store.view, x509.load_pem_x509_certificate(certificate_pem))
             except SwarmError as why:
@@ -354,7 +367,7 @@ class ManagerDaemon:
 
     def _is_blacklisted(self, node_id: str) -> bool:
         cluster = self._store.view.cluster
-        return cluster is not None and cluster.blacklist.get(node_id, 0.0) > SYSTEM_CLOCK.now()
+        return cluster is not None and cluster.blacklist.get(node_id, 0.0) > self._clock.now()
 
     def _open_api(self, address: str) -> grpc.aio.Channel:
         return open_channel(address, channel_credentials(self._shown))
@@ -385,12 +398,12 @@ class ManagerDaemon:
     async def _lead(self, engine: RaftEngine, writer: Writer, term: int, after_outage: bool) -> None:
         """Run the leader's loops until cancelled."""
         log.info("leading", term=term)
-        parts: dict[str, Any] = {"store": self._store, "writer": writer, "clock": SYSTEM_CLOCK}
+        parts: dict[str, Any] = {"store": self._store, "writer": writer, "clock": self._clock}
         edge = self._edge = DispatcherEdge(entropy=SYSTEM_ENTROPY, after_outage=after_outage, **parts)
         also = [
             edge.run,
             lambda: follow_addresses(engine.watch_members(), writer),
-            lambda: remove_dead_nodes(self._store, writer, engine, SYSTEM_CLOCK),
+            lambda: remove_dead_nodes(self._store, writer, engine, self._clock),
             lambda: raise_format(engine, self._store, writer, ping=self._ping),
         ]
         aside = DecisionThread("decisions")

@@ -4,7 +4,13 @@ Decisions never import this: the edge reads the clock and hands `now` in.
 """
 
 import time
-from typing import Protocol
+from typing import Final, Protocol
+
+JUMP_SECONDS: Final = 2.0
+"""A smaller step of the wall clock is not a jump."""
+
+RECHECK_SECONDS: Final = 5.0
+"""The longest sleep of whoever waits for a moment of wall time: timers do not notice that the clock is set."""
 
 
 class Clock(Protocol):
@@ -22,3 +28,24 @@ class SystemClock:
 
 
 SYSTEM_CLOCK: Clock = SystemClock()
+
+
+def wall_offset(clock: Clock) -> float:
+    """Return wall time minus monotonic time, which changes only when the wall clock is set."""
+    return clock.now() - clock.monotonic()
+
+
+class JumpDetector:
+    """Notices that the wall clock was set, or that the machine was suspended."""
+
+    def __init__(self, clock: Clock) -> None:
+        self._clock = clock
+        self._offset = wall_offset(clock)
+
+    def has_jumped(self) -> bool:
+        """Return whether that has happened since this last returned True."""
+        offset = wall_offset(self._clock)
+        if abs(offset - self._offset) <= JUMP_SECONDS:
+            return False
+        self._offset = offset
+        return True

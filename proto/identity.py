@@ -46,6 +46,10 @@ def expiry_of(certificate_pem: bytes) -> float:
     return x509.load_pem_x509_certificate(certificate_pem).not_valid_after_utc.timestamp()
 
 
+def is_valid_at(certificate_pem: bytes, now: float) -> bool:
+    return issued_at_of(certificate_pem) <= now <= expiry_of(certificate_pem)
+
+
 def check_time(certificate_pem: bytes, *, now: float) -> None:
     """Raise PermissionDenied for a certificate that is not valid at `now`; CertificateExpired when it was."""
     if now < issued_at_of(certificate_pem):

@@ -76,7 +76,7 @@ def check_not_duplicate(paths: NodePaths) -> None:
     """Raise PermissionDenied on a machine that the managers have refused as a copy of another."""
     if is_refused_as_duplicate(paths):
         raise PermissionDenied(
-            "this machine runs a copy of another node's disk, and must not act as that node", remedy=DUPLICATE_REMEDY
+            "duplicate node identity: this machine runs a copy of another node's disk", remedy=DUPLICATE_REMEDY
         )
 
 

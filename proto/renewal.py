@@ -5,6 +5,7 @@ A node's agent and its manager have a certificate each, and both keep to this.
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from itertools import count
 from typing import NoReturn
 
@@ -13,8 +14,7 @@ from cryptography import x509
 from pyswarm.proto.backoff import Backoff
 from pyswarm.proto.clock import Clock
 from pyswarm.proto.entropy import Entropy
-from pyswarm.proto.errors import NotFound, PermissionDenied, SwarmError
-from pyswarm.proto.identity import expiry_of
+from pyswarm.proto.errors import CLOCKS, NotFound, PermissionDenied, SwarmError
 from pyswarm.proto.log import get_logger
 
 log = get_logger(__name__)
@@ -27,8 +27,12 @@ BACKOFF = Backoff(first_seconds=5.0, cap_seconds=3600.0)
 LATE_BACKOFF = Backoff(first_seconds=0.5, cap_seconds=10.0)
 """Once the certificate has expired: nothing works until it is renewed, and the managers may be back at any moment."""
 
-LOOK_SECONDS = 3600.0
-"""Longest sleep: timers stand still while a machine is suspended, certificates do not."""
+LOOK_SECONDS = 5.0
+"""Longest sleep: timers notice neither a clock that is set nor a machine that is suspended."""
+
+PREMATURE_SECONDS = 30.0
+"""A certificate that stays not yet valid for so long was issued by a clock that has been set back since, and is
+renewed. Not at once: a machine that has just booted may not know the time yet."""
 
 
 def renewal_moment(certificate: x509.Certificate, part: float) -> float:
@@ -54,38 +58,69 @@ async def keep_renewed(
     """
     told = at_once or asyncio.Event()
     while True:
-        await _until_due(x509.load_pem_x509_certificate(certificate()), told, clock=clock, entropy=entropy)
+        schedule = _Schedule(certificate, entropy.uniform(EARLIEST, LATEST), clock)
+        while not told.is_set() and not schedule.is_due():
+            with suppress(TimeoutError):
+                async with asyncio.timeout(LOOK_SECONDS):
+                    await told.wait()
+        is_forced = told.is_set()
         told.clear()
-        await _until_done(certificate, renew, clock=clock, entropy=entropy)
+        await _until_done(schedule, renew, is_forced=is_forced, entropy=entropy)
 
 
-async def _until_due(certificate: x509.Certificate, told: asyncio.Event, *, clock: Clock, entropy: Entropy) -> None:
-    moment = renewal_moment(certificate, entropy.uniform(EARLIEST, LATEST))
-    while not told.is_set() and (remaining := moment - clock.now()) > 0:
-        try:
-            async with asyncio.timeout(min(remaining, LOOK_SECONDS)):
-                await told.wait()
-        except TimeoutError:
-            continue
+class _Schedule:
+    """Says whether the present certificate is due, by the clock as it is at that moment."""
+
+    def __init__(self, certificate: Callable[[], bytes], part: float, clock: Clock) -> None:
+        self._source = certificate
+        self._part = part
+        self._clock = clock
+        self._premature_since: float | None = None
+        self.reload()
+
+    def reload(self) -> None:
+        self._certificate = x509.load_pem_x509_certificate(self._source())
+
+    def is_due(self) -> bool:
+        now, monotonic = self._clock.now(), self._clock.monotonic()
+        if now >= renewal_moment(self._certificate, 0.0):
+            self._premature_since = None
+            return now >= renewal_moment(self._certificate, self._part)
+        if self._premature_since is None:
+            self._premature_since = monotonic
+        return monotonic - self._premature_since >= PREMATURE_SECONDS
+
+    def is_valid(self) -> bool:
+        return renewal_moment(self._certificate, 0.0) <= self._clock.now() <= renewal_moment(self._certificate, 1.0)
 
 
 async def _until_done(
-    certificate: Callable[[], bytes], renew: Callable[[], Awaitable[object]], *, clock: Clock, entropy: Entropy
+    schedule: _Schedule, renew: Callable[[], Awaitable[object]], *, is_forced: bool, entropy: Entropy
 ) -> None:
+    """Renew until the certificate is no longer due, which may also be because the clock was corrected."""
     for attempt in count():
         try:
             await renew()
         except SwarmError as error:
             is_refused = isinstance(error, PermissionDenied | NotFound)
-            is_late = clock.now() > expiry_of(certificate())
-            backoff = LATE_BACKOFF if is_late and not is_refused else BACKOFF
-            pause = backoff.delay_seconds(attempt, entropy.uniform(0, 1))
-            log.warning(
-                "certificate could not be renewed",
-                reason=error.message,
-                remedy=error.remedy,
-                again_in_seconds=round(pause),
-            )
-            await asyncio.sleep(pause)
+            backoff = BACKOFF if schedule.is_valid() or is_refused else LATE_BACKOFF
+            failure, remedy, reason = "certificate could not be renewed", error.remedy, error.message
         else:
+            schedule.reload()
+            if not schedule.is_due():
+                return
+            is_forced, backoff = False, BACKOFF
+            failure, remedy, reason = "the new certificate is due already", CLOCKS, "the clock may be wrong"
+        pause = backoff.delay_seconds(attempt, entropy.uniform(0, 1))
+        log.warning(failure, reason=reason, remedy=remedy, again_in_seconds=round(pause))
+        await _pause(schedule, pause)
+        if not is_forced and not schedule.is_due():
             return
+
+
+async def _pause(schedule: _Schedule, seconds: float) -> None:
+    """Sleep so long, or until the clock has changed what the certificate needs."""
+    before = schedule.is_due(), schedule.is_valid()
+    while seconds > 0 and (schedule.is_due(), schedule.is_valid()) == before:
+        await asyncio.sleep(min(seconds, LOOK_SECONDS))
+        seconds -= LOOK_SECONDS

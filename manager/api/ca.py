@@ -4,6 +4,7 @@ Every node has a worker's certificate, and its agent shows it. A manager has one
 it and keeps it (manager/member/certificate.py). So the first lies on the disk of a locked manager, the second does not.
 """
 
+from collections.abc import Callable
 from typing import Any
 
 from cryptography import x509
@@ -51,7 +52,17 @@ ADMINISTRATOR_SECONDS = 24 * 3600.0
 class _Issuer:
     """What the services have in common: they sign a request for an identity the store vouches for."""
 
-    def __init__(self, *, store: Store, writer: Writer, clock: Clock, entropy: Entropy) -> None:
+    def __init__(
+        self,
+        *,
+        store: Store,
+        writer: Writer,
+        clock: Clock,
+        entropy: Entropy,
+        check_time: Callable[[], None] = lambda: None,
+    ) -> None:
+        """`check_time` raises while `clock` is known to be wrong."""
+        self._check_time = check_time
         self._store = store
         self._writer = writer
         self._clock = clock
@@ -73,6 +84,7 @@ class _Issuer:
         expiry_seconds: float | None = None,
         serves: bool = True,
     ) -> str:
+        self._check_time()
         certificate = issue(
             cluster.root_ca,
             csr_pem,
@@ -86,6 +98,7 @@ class _Issuer:
 
     async def renew(self, request: pb.RenewNodeCertificateRequest, caller: Caller) -> pb.RenewNodeCertificateResponse:
         """Certify a key for the node that `caller` has proved to be. Raises SwarmError."""
+        self._check_time()
         cluster = self._cluster()
         now = self._clock.now()
         try:
@@ -205,6 +218,7 @@ class LocalCAServicer(_Issuer, ca_pb2_grpc.LocalCAServicer):
     async def CertifyForDockerApi(
         self, request: pb.CertifyForDockerApiRequest, context: Any
     ) -> pb.CertifyAdministratorResponse:
+        self._check_time()
         cluster = self._cluster()
         certificate = issue_for_docker_api(
             cluster.root_ca,

@@ -34,14 +34,17 @@ def renewal(seen: Snapshot, caller: Caller, role: Role, *, now: float) -> Plan:
     """
     node = certified_node(seen, caller.node_id)
     certified_role(node, role, shown=caller.role)
+    # Whole seconds, as certificates keep them: the one that is issued now must not seem to be older.
+    issued_at = float(int(now - BACKDATE_SECONDS))
     since = caller.issued_at
     if role is not caller.role:
-        # Whole seconds, as certificates keep them: the one that is issued now must not seem to be older.
-        since = float(int(now - BACKDATE_SECONDS)) if role is Role.MANAGER else 0.0
+        since = issued_at if role is Role.MANAGER else 0.0
     name = "manager_certificate_since" if role is Role.MANAGER else "agent_certificate_since"
     is_known = seen.cluster is not None and seen.cluster.format >= SINCE[f"Node.{name}"]
     why = "its certificate is renewed"
-    if not is_known or since <= since_of(node, role):
+    # After the clocks were set back, what is issued now must still count as the node's own.
+    since = min(max(since, since_of(node, role)), issued_at)
+    if not is_known or since == since_of(node, role):
         return Plan((Expect("node", node.id, node.version),), why=why)
     return Plan((Update(replace(node, **{name: since})),), why=why)
 

@@ -9,7 +9,7 @@ from pyswarm.manager.store.conflict import Conflict
 from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import Writer
 from pyswarm.manager.tasks.placement import is_lost
-from pyswarm.proto.clock import Clock
+from pyswarm.proto.clock import Clock, JumpDetector
 from pyswarm.proto.errors import NotLeader, Unavailable
 from pyswarm.proto.log import get_logger
 
@@ -21,10 +21,12 @@ LOOK_SECONDS = 5.0
 
 async def remove_dead_nodes(store: Store, writer: Writer, consensus: Consensus, clock: Clock) -> None:
     """Run until cancelled."""
-    began = clock.monotonic()
+    began, jumps = clock.monotonic(), JumpDetector(clock)
     while True:
         await asyncio.sleep(LOOK_SECONDS)
         for node_id in [node.id for node in store.view.nodes() if is_lost(node)]:
+            if jumps.has_jumped():
+                began = clock.monotonic()  # stored moments no longer say how long a node has been down
             # Counted back from now: a clock that is set forward must not make this leader seem older than it is.
             now = clock.now()
             since = now - (clock.monotonic() - began)

@@ -6,6 +6,7 @@ decision may come out differently without a write come back as `look_again_at` a
 """
 
 import asyncio
+import math
 from collections.abc import Awaitable, Callable, Collection, Iterable
 from functools import partial
 from itertools import chain
@@ -29,7 +30,7 @@ from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.store import Overrun, Store
 from pyswarm.manager.store.watch import Subscription
 from pyswarm.manager.store.writer import Writer
-from pyswarm.proto.clock import Clock
+from pyswarm.proto.clock import RECHECK_SECONDS, Clock, JumpDetector
 from pyswarm.proto.entropy import Entropy
 from pyswarm.proto.errors import NotLeader, Unavailable, VersionTooOld
 from pyswarm.proto.log import get_logger
@@ -86,17 +87,18 @@ class LeaderLoop:
                 await asyncio.sleep(RETRY_SECONDS)
 
     async def _follow(self) -> None:
-        dirty = Dirty()
+        dirty, jumps = Dirty(), JumpDetector(self._clock)
         seen, commits = self._store.view_and_watch(("service", "task", "node", "revision"))
         with commits:
             await self._aside(partial(dirty.everything, seen), tasks=seen.count("task"))
             while True:
-                dirty.due(self._clock.now())
+                # After a jump every moment that was planned by the old time is decided again.
+                dirty.due(math.inf if jumps.has_jumped() else self._clock.now())
                 if dirty:
                     await self._decide(dirty, commits)
                     await self._rest()
                 moment = dirty.next_moment()
-                wait = None if moment is None else max(0.0, moment - self._clock.now())
+                wait = None if moment is None else min(max(0.0, moment - self._clock.now()), RECHECK_SECONDS)
                 await _hear(commits, dirty, wait_seconds=0 if dirty else wait)
 
     async def _rest(self) -> None:

@@ -10,7 +10,7 @@ import grpc.aio
 
 from pyswarm.proto.clock import SYSTEM_CLOCK, Clock
 from pyswarm.proto.errors import NoLeader
-from pyswarm.proto.identity import expiry_of, identity_of, issued_at_of
+from pyswarm.proto.identity import identity_of, is_valid_at, issued_at_of
 from pyswarm.proto.rpc.expired import renew_expired
 from pyswarm.proto.rpc.forward import Leadership
 from pyswarm.proto.rpc.identity import Caller
@@ -50,7 +50,7 @@ class LeadersCA:
             return await self.here(request, Caller(own.node_id, own.role, own.cluster_id, issued_at=issued_at))
         if leader is None:
             raise NoLeader("the cluster has no leader")
-        if self._clock.now() > expiry_of(shown.certificate):
+        if not is_valid_at(shown.certificate, self._clock.now()):
             return await renew_expired(leader, shown, request.csr_pem)
         async with self._open_api(leader) as channel:
             answer: pb.RenewNodeCertificateResponse = await ca_pb2_grpc.CAStub(channel).RenewNodeCertificate(

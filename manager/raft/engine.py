@@ -37,7 +37,7 @@ from pyswarm.manager.raft.snapshotting import Snapshotting
 from pyswarm.manager.raft.standing import Participation
 from pyswarm.manager.raft.status import MemberReport
 from pyswarm.manager.raft.step import NO_LEADER, EngineStep
-from pyswarm.manager.raft.transport import CheckTime, TlsTransport, check_system_time
+from pyswarm.manager.raft.transport import CheckTime, ClockExchange, TlsTransport, check_system_time
 from pyswarm.manager.sealing.sealer import KeysUnchanged, Sealer
 from pyswarm.proto.clock import SYSTEM_CLOCK, Clock
 from pyswarm.proto.entropy import SYSTEM_ENTROPY, Entropy
@@ -92,6 +92,7 @@ class RaftEngine:
         storage: Disk = REAL_DISK,
         is_removed: Callable[[str], bool] = lambda _: False,
         check_time: CheckTime = check_system_time,
+        clocks: ClockExchange | None = None,
     ) -> "RaftEngine":
         """Read the disk, restore `state_machine`, bind the raft port. Nothing is sent before `run`.
 
@@ -99,7 +100,7 @@ class RaftEngine:
         Anything else (nobody, or the members it was told about) makes a member that waits to be added by
         `add_member` on the leader: it must be running by then, because the leader brings it up to date first.
         `is_removed` tells of a node id whether its certificates are refused, `check_time` refuses those that are out of
-        time.
+        time. `clocks` is given the other members' clocks.
 
         Raises:
             InvalidArgument: the settings switch a rule off, which only simulations may.
@@ -124,7 +125,7 @@ class RaftEngine:
             )  # fmt: skip
             transport = TlsTransport(
                 member=member, cluster_id=cluster_id, tls=tls, listen=listen, handler=engine, entropy=entropy,
-                is_removed=is_removed, check_time=check_time,
+                is_removed=is_removed, check_time=check_time, clocks=clocks,
             )  # fmt: skip
             await transport.bind()
             engine._assemble(transport)
@@ -423,9 +424,13 @@ class RaftEngine:
     async def read_barrier(self, *, timeout_seconds: float = 5.0) -> int:
         return await self._office.read_barrier(timeout_seconds)
 
-    async def transfer_leadership(self) -> None:
-        """As in the port. Raises as `LeaderOffice.hand_over`."""
-        await self._office.hand_over()
+    async def transfer_leadership(self, to: Member | None = None) -> None:
+        """As in the port, or `to` a given member. Raises as `LeaderOffice.hand_over`."""
+        await self._office.hand_over(to)
+
+    def yield_elections(self, should_yield: bool) -> None:
+        """Have this member stand for election only after the others have had their chance, or as usual again."""
+        self._guard.yield_elections(should_yield)
 
     async def bring_up_to_date(self, member: Member) -> None:
         await self._roster.bring_up_to_date(member)

@@ -7,8 +7,9 @@ import asyncio
 from contextlib import suppress
 
 from pyswarm.manager.raft.disk.journal import Journal
-from pyswarm.manager.raft.guard.core import Core
+from pyswarm.manager.raft.guard.core import Core, RaftNode
 from pyswarm.manager.raft.outlook import Outlook
+from pyswarm.manager.raft.port import Member
 from pyswarm.manager.raft.records.settings import RaftSettings
 from pyswarm.manager.raft.snapshotting import Snapshotting
 from pyswarm.manager.raft.standing import Participation
@@ -102,7 +103,7 @@ class LeaderOffice:
 
     # -- handing over
 
-    async def hand_over(self) -> None:
+    async def hand_over(self, to: Member | None = None) -> None:
         """As the port's `transfer_leadership`.
 
         Raises:
@@ -123,7 +124,7 @@ class LeaderOffice:
                 while self._core.is_leader:
                     is_all_applied = self._journal.last_index == self._snapshots.applied_index
                     if self._step.proposals.is_idle and is_all_applied:
-                        self._core.transferLeadership()
+                        self._core.transferLeadership(None if to is None else RaftNode(to))
                         self.wake()
                     with suppress(TimeoutError):
                         async with asyncio.timeout(self._settings.heartbeat_seconds):

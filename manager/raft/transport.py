@@ -17,7 +17,17 @@ from contextlib import suppress
 from typing import Protocol, cast
 
 from pyswarm.manager.raft.port import Member
-from pyswarm.manager.raft.records.codec import BadMessage, FrameReader, Hello, Message, Removed, decode, encode_frame
+from pyswarm.manager.raft.records.codec import (
+    BadMessage,
+    ClockSample,
+    Frame,
+    FrameReader,
+    Hello,
+    Message,
+    Removed,
+    decode,
+    encode_frame,
+)
 from pyswarm.manager.raft.records.settings import TlsProvider
 from pyswarm.proto.backoff import Backoff
 from pyswarm.proto.clock import SYSTEM_CLOCK
@@ -51,6 +61,8 @@ WAITING_MAX = 100
 
 REDIAL = Backoff(first_seconds=0.05, cap_seconds=0.5)
 
+CLOCK_SAMPLE_SECONDS = 1.0
+
 
 CheckTime = Callable[[bytes], None]
 """Raises PermissionDenied for the certificate of a manager (PEM) that does not count at this time."""
@@ -77,6 +89,14 @@ class LinkHandler(Protocol):
         """A manager of our cluster refuses us, because our node was removed."""
 
 
+class ClockExchange(Protocol):
+    """Managers compare clocks on these streams because no gRPC connection can be made with a clock that is far off."""
+
+    def sample(self) -> ClockSample: ...
+
+    def received(self, member: Member, sample: ClockSample) -> None: ...
+
+
 class TlsTransport:
     """Implements `guard.Network`."""
 
@@ -91,8 +111,10 @@ class TlsTransport:
         entropy: Entropy,
         is_removed: Callable[[str], bool] = lambda _: False,
         check_time: CheckTime = check_system_time,
+        clocks: ClockExchange | None = None,
     ) -> None:
         """`is_removed` tells whether a node's certificates are refused; asked at each new link, in both directions."""
+        self._clocks = clocks
         self._is_removed = is_removed
         self._check_time = check_time
         self._self = member
@@ -104,7 +126,7 @@ class TlsTransport:
         self._peers: dict[str, _Peer] = {}
         self._unwritten: list[_Peer] = []
         """Who was sent something in this step of the loop."""
-        self._encoded: tuple[Message | None, bytes] = (None, b"")
+        self._encoded: tuple[Message | ClockSample | None, bytes] = (None, b"")
         """The last message that was sent in this step, and its frame: a leader tells its followers the same."""
         self._strangers: set[str] = set()
         self._accepted: set[_Incoming] = set()
@@ -153,10 +175,19 @@ class TlsTransport:
                     peer.start(group)
                 listener.listen(WAITING_MAX)
                 self._accepting = group.create_task(self._accept(listener, group), name="raft-accept")
+                if self._clocks is not None:
+                    group.create_task(self._send_clock_samples(self._clocks), name="raft-clock-samples")
                 await asyncio.get_running_loop().create_future()
         finally:
             self._group = None
             self.close()
+
+    async def _send_clock_samples(self, clocks: ClockExchange) -> None:
+        while True:
+            await asyncio.sleep(CLOCK_SAMPLE_SECONDS)
+            sample = clocks.sample()
+            for raft_id in {each.sender.raft_id for each in self._accepted if each.sender and each.takes_clock_samples}:
+                self.send(raft_id, sample)
 
     def close(self) -> None:
         """Cut every link at once. May be called again."""
@@ -173,7 +204,7 @@ class TlsTransport:
 
     # -- guard.Network
 
-    def send(self, raft_id: str, message: Message) -> None:
+    def send(self, raft_id: str, message: Message | ClockSample) -> None:
         peer = self._peers.get(raft_id)
         if peer is not None:
             peer.send(message)
@@ -189,7 +220,7 @@ class TlsTransport:
         for peer in peers:
             peer.write_frames()
 
-    def encoded(self, message: Message) -> bytes:
+    def encoded(self, message: Message | ClockSample) -> bytes:
         """Return the frame of a message that is about to be sent."""
         last, frame = self._encoded
         if message is not last:
@@ -307,6 +338,8 @@ class TlsTransport:
         else:
             self.move_peer(sender)
             self._peers[sender.raft_id].has_shown_itself()
+        if hello.clock is not None and self._clocks is not None:
+            self._clocks.received(sender, hello.clock)
 
     def _check_not_duplicate(self, sender: Member, source: str) -> None:
         """Hear one machine under a raft id: the one at the member's address, or else the one that was first.
@@ -330,7 +363,10 @@ class TlsTransport:
         message = decode(frame)
         if isinstance(message, Hello | Removed):
             raise BadMessage(f"{sender.node_id} says what is not said on a stream under way")
-        self._handler.received(sender, message)
+        if not isinstance(message, ClockSample):
+            self._handler.received(sender, message)
+        elif self._clocks is not None:
+            self._clocks.received(sender, message)
 
     def closed(self, incoming: "_Incoming") -> None:
         self._accepted.discard(incoming)
@@ -359,7 +395,8 @@ class TlsTransport:
                 try:
                     self._check_dialled(member, transport)
                     _keep_lively(transport.get_extra_info("socket"))
-                    transport.write(encode_frame(Hello(PROTOCOL, self._self, member.raft_id)))
+                    clock = self._clocks.sample() if self._clocks is not None else None
+                    transport.write(encode_frame(Hello(PROTOCOL, self._self, member.raft_id, clock)))
                     began = loop.time()
                     peer.linked(transport)
                     await outgoing.lost
@@ -444,7 +481,7 @@ class _Peer:
         if self._task is not None:
             self._task.cancel()
 
-    def send(self, message: Message) -> None:
+    def send(self, message: Message | ClockSample) -> None:
         transport = self._transport
         if transport is None:
             return
@@ -479,7 +516,7 @@ class _Outgoing(asyncio.Protocol):
 
     def __init__(self) -> None:
         self.lost: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        self.answer: Hello | Removed | Message | None = None
+        self.answer: Frame | None = None
         self._transport: asyncio.BaseTransport | None = None
         self._frames = FrameReader()
 
@@ -511,6 +548,7 @@ class _Incoming(asyncio.BufferedProtocol):
         self.remote = _remote(connection)
         self.source = _host(self.remote)
         self.sender: Member | None = None
+        self.takes_clock_samples = False
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = made = cast("asyncio.Transport", transport)
@@ -551,7 +589,7 @@ class _Incoming(asyncio.BufferedProtocol):
         if not isinstance(hello, Hello):
             raise BadMessage("a stream does not begin with a greeting")
         self._owner.greeted(hello, self._identity, self.source)
-        self.sender = hello.sender
+        self.sender, self.takes_clock_samples = hello.sender, hello.clock is not None
 
     def connection_lost(self, exc: Exception | None) -> None:  # noqa: ARG002
         self._owner.closed(self)

@@ -5,6 +5,7 @@ keeps to itself (manager/member/certificate.py).
 """
 
 import asyncio
+from contextlib import suppress
 from datetime import UTC, datetime
 from pathlib import Path
 
@@ -12,8 +13,8 @@ from pyswarm.proto.certificate_files import recover, replace_certificates, write
 from pyswarm.proto.clock import Clock
 from pyswarm.proto.csr import check_issued, make_csr
 from pyswarm.proto.entropy import Entropy
-from pyswarm.proto.errors import MAKE_ROOM, ResourceExhausted, SwarmError, Unavailable, Unreachable
-from pyswarm.proto.identity import NodeIdentity, expiry_of, identity_of
+from pyswarm.proto.errors import CLOCKS, MAKE_ROOM, ResourceExhausted, SwarmError, Unavailable, Unreachable
+from pyswarm.proto.identity import NodeIdentity, expiry_of, identity_of, is_valid_at
 from pyswarm.proto.instance import DUPLICATE_REMEDY
 from pyswarm.proto.log import get_logger
 from pyswarm.proto.renewal import keep_renewed
@@ -24,6 +25,9 @@ from pyswarm.proto.v1 import ca_pb2, ca_pb2_grpc, types_pb2
 from pyswarm.worker.agent.contact import Contact
 
 log = get_logger(__name__)
+
+CLOCK_POLL_SECONDS = 0.5
+"""How soon an agent notices that its certificate only seemed expired."""
 
 
 class Credentials:
@@ -45,11 +49,14 @@ class Credentials:
         await keep_renewed(self._certificate, self._renew, clock=self._clock, entropy=self._entropy)
 
     async def until_valid(self) -> None:
-        """Wait while the certificate has expired: nobody would accept it."""
+        """Wait while the certificate has expired: nobody would accept it. Ends too when the clock is set right."""
+        if self._expired_at():
+            self._tell_expired("it is being renewed")
         while self._expired_at():
             self._is_renewed.clear()
-            self._tell_expired("it is being renewed")
-            await self._is_renewed.wait()
+            with suppress(TimeoutError):
+                async with asyncio.timeout(CLOCK_POLL_SECONDS):
+                    await self._is_renewed.wait()
 
     def _expired_at(self) -> float:
         """Return when the certificate has expired, 0 while it is valid."""
@@ -63,20 +70,23 @@ class Credentials:
         try:
             await self.renew()
         except SwarmError as error:
-            if self._expired_at():
+            # A session that goes on shows that only this machine's clock is wrong.
+            if self._expired_at() and not self._contact.is_made.is_set():
                 self._tell_expired(f"it is not renewed yet: {error.message}", remedy=error.remedy)
             raise
         self._is_renewed.set()
 
     def _tell_expired(self, what: str, *, remedy: str = "") -> None:
         day = datetime.fromtimestamp(expiry_of(self._certificate()), UTC)
-        self._contact.failed(Unavailable(f"this node's certificate expired on {day:%Y-%m-%d}; {what}", remedy=remedy))
+        today = datetime.fromtimestamp(self._clock.now(), UTC)
+        message = f"this node's certificate expired on {day:%Y-%m-%d}, and its clock says {today:%Y-%m-%d}; {what}"
+        self._contact.failed(Unavailable(message, remedy=remedy or CLOCKS))
 
     async def renew(self) -> None:
         """Have a fresh key signed and put it in place. Raises SwarmError."""
         key, csr = make_csr()
         present = read_certificates(self._directory)
-        if self._expired_at():
+        if not is_valid_at(present.certificate, self._clock.now()):
             answer = await self._renewed_late(present, csr)
         else:
             request = ca_pb2.RenewNodeCertificateRequest(csr_pem=csr, role=types_pb2.WORKER)

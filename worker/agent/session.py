@@ -15,6 +15,7 @@ from typing import TypeVar
 import grpc.aio
 from msgspec.structs import replace
 
+from pyswarm.proto.clock import SYSTEM_CLOCK, Clock, JumpDetector
 from pyswarm.proto.codec.messages import to_message
 from pyswarm.proto.entropy import Entropy
 from pyswarm.proto.errors import NotFound, NotLeader, PermissionDenied, SwarmError, Unavailable, Unreachable
@@ -61,6 +62,13 @@ find out. To open another session would only have everything reported again."""
 CONDITIONS_POLL_SECONDS = 0.5
 """How soon a change of the node's conditions is noticed."""
 
+TIME_APART_SECONDS = 30.0
+"""How often the leader is sent this machine's time while the clock does not jump: it may drift."""
+
+RECONNECT_SECONDS = 5.0
+"""For so long after a session the next is tried whatever `may_try` says. If only this machine's clock is wrong, the
+connection that is open still works, and no new one would."""
+
 T = TypeVar("T")
 
 OnMessage = Callable[[pb.SessionMessage], Awaitable[None]]
@@ -89,8 +97,12 @@ class Sessions:
         layers_port: int = 0,
         conditions: Callable[[], tuple[NodeCondition, ...]] | None = None,
         instance: Instance | None = None,
+        clock: Clock = SYSTEM_CLOCK,
     ) -> None:
         """`may_try` returns when it makes sense to open a session. `conditions` is called often and must not block."""
+        self._clock = clock
+        self._jumps = JumpDetector(clock)
+        self._time_sent_at = 0.0
         self._instance = instance
         self._previous_session = ("", 0)
         """Its id, and how many heartbeats and reports were sent in it."""
@@ -121,7 +133,8 @@ class Sessions:
         attempt = refusals = 0
         while not self._is_leaving:
             self._session_id = ""
-            await self._may_try()
+            if not self._heard_at or asyncio.get_running_loop().time() > self._heard_at + RECONNECT_SECONDS:
+                await self._may_try()
             try:
                 await in_own_task(self._session, name="session")
             except* SwarmError as group:
@@ -155,7 +168,8 @@ class Sessions:
         One that ended an open session answers: a new leader is being elected, and it will know it. Were every agent to
         change its manager whenever the leader changes, the new one would be buried under their handshakes.
         """
-        if isinstance(error, Unreachable):
+        if isinstance(error, Unreachable | PermissionDenied):
+            # A refusal may be for the certificate that this connection was opened with, or from a wrong clock.
             return True
         return isinstance(error, Unavailable | NotLeader) and not self._session_id
 
@@ -204,6 +218,7 @@ class Sessions:
             previous_session_id=self._previous_session[0],
             previous_requests=self._previous_session[1],
             was_refused=instance is not None and instance.is_refused,
+            time=self._time_to_send(),
         )
         stream.say(pb.SessionRequest(open=opening))
         try:
@@ -267,7 +282,9 @@ class Sessions:
             if wait > 0 and conditions is None:
                 await asyncio.sleep(wait if self._conditions is None else min(wait, CONDITIONS_POLL_SECONDS))
                 continue  # a report may have been answered meanwhile
-            stream.say(pb.SessionRequest(heartbeat=pb.HeartbeatRequest(conditions=conditions)))
+            stream.say(
+                pb.SessionRequest(heartbeat=pb.HeartbeatRequest(conditions=conditions, time=self._time_if_due()))
+            )
             self._is_heard(await self._answer(stream))
 
     def _changed_conditions(self) -> pb.NodeConditions | None:
@@ -276,6 +293,16 @@ class Sessions:
             return None
         self._sent_conditions = conditions
         return pb.NodeConditions(conditions=[to_message(each, types_pb2.NodeCondition) for each in conditions])
+
+    def _time_if_due(self) -> float:
+        """Return the wall time if the leader should get it again, else 0. The caller sends it."""
+        if not self._jumps.has_jumped() and self._clock.monotonic() < self._time_sent_at + TIME_APART_SECONDS:
+            return 0.0
+        return self._time_to_send()
+
+    def _time_to_send(self) -> float:
+        self._time_sent_at = self._clock.monotonic()
+        return self._clock.now()
 
     def _is_heard(self, period_seconds: float) -> None:
         self._heard_at = asyncio.get_running_loop().time()
@@ -321,7 +348,7 @@ class Sessions:
         while True:
             taken = await self._reporter.take()
             try:
-                message = _reports_message(taken, self._changed_conditions())
+                message = _reports_message(taken, self._changed_conditions(), self._time_if_due())
                 began = asyncio.get_running_loop().time()
                 stream.say(message)
                 answer = await self._written(stream)
@@ -373,12 +400,14 @@ async def _within(seconds: float, answer: Awaitable[T], told_at: Callable[[], fl
             timer.cancel()
 
 
-def _reports_message(taken: dict[str, TaskStatus], conditions: pb.NodeConditions | None) -> pb.SessionRequest:
+def _reports_message(
+    taken: dict[str, TaskStatus], conditions: pb.NodeConditions | None, time: float
+) -> pb.SessionRequest:
     reports = [
         pb.TaskStatusReport(task_id=task_id, status=to_message(status, types_pb2.TaskStatus))
         for task_id, status in sorted(taken.items())
     ]
-    return pb.SessionRequest(reports=pb.UpdateTaskStatusRequest(reports=reports, conditions=conditions))
+    return pb.SessionRequest(reports=pb.UpdateTaskStatusRequest(reports=reports, conditions=conditions, time=time))
 
 
 def _first(group: BaseExceptionGroup[SwarmError]) -> SwarmError:

@@ -159,8 +159,7 @@ class DispatcherEdge:
                 self.nodes.admitted(event.object)
             elif event.action == "delete":
                 self.networks.release(self.networks.releases.forget(event.object.id))
-                self.nodes.node_writer.removed(event.object.id)
-                self.nodes.identities.removed(event.object.id)
+                self.nodes.removed(event.object.id)
             self._wake(event.object.id, Cause.NETWORKS)
             if _as_its_sessions_say(event.old) != _as_its_sessions_say(event.object):
                 self._tell_news(event.object.id)

@@ -29,6 +29,9 @@ from pyswarm.proto.v1 import layers_pb2 as pb
 log = get_logger(__name__)
 
 DEALT_AGAIN_SECONDS = 10.0
+KEEPERS_RECHECK_SECONDS = 60.0
+"""The longest wait for a moment of wall time: timers do not notice that the clock is set."""
+
 REST_SECONDS = 0.5
 """Between two looks at the keepers: thousands of nodes may come and go at once."""
 
@@ -185,7 +188,7 @@ class ImageWatch:
             self._keepers_in_doubt.clear()
             now = self._clock.now()
             plan = keep_images(self._store.view, self.serving, now=now)
-            wait = None if plan.look_again_at is None else plan.look_again_at - now
+            wait = None if plan.look_again_at is None else min(plan.look_again_at - now, KEEPERS_RECHECK_SECONDS)
             try:
                 if plan.changes:
                     await self._writer.write_batch(plan.changes)

@@ -13,6 +13,7 @@ from msgspec.structs import replace
 
 from pyswarm.manager.dispatcher.conditions import Conditions
 from pyswarm.manager.dispatcher.liveness import Liveness
+from pyswarm.manager.dispatcher.serving.clock_watch import ClockWatch
 from pyswarm.manager.dispatcher.serving.identity_guard import IdentityGuard
 from pyswarm.manager.dispatcher.serving.node_writer import NodeWriter
 from pyswarm.manager.dispatcher.serving.outage import knock_until_heard, mark_unheard
@@ -85,6 +86,7 @@ class NodeWatch:
         self._liveness = Liveness(self._wanted_period())
         self.node_writer = NodeWriter(store=store, writer=writer, clock=clock)
         self.identities = IdentityGuard(store=store, node_writer=self.node_writer, clock=clock)
+        self.clocks = ClockWatch(store=store, node_writer=self.node_writer, clock=clock)
         self._changed = asyncio.Event()
         self._writes: set[asyncio.Timeout] = set()
         """Of openings that are being written down."""
@@ -154,10 +156,13 @@ class NodeWatch:
         if self.identities.release(node_id):
             # The machine that waits for the session is this node, rebooted or moved.
             self._liveness.expect([node_id], now=self._now())
-            return
-        log.warning("node is down: no heartbeat", node=node_id)
-        self._silent[node_id] = None
-        self._fell_silent.set()
+        elif self.clocks.excuses_silence(node_id):
+            log.warning("node is silent but not declared down: a clock or its certificate keeps it out", node=node_id)
+            self._liveness.expect([node_id], now=self._now())
+        else:
+            log.warning("node is down: no heartbeat", node=node_id)
+            self._silent[node_id] = None
+            self._fell_silent.set()
 
     def _wanted_period(self) -> float:
         cluster = self._store.view.cluster
@@ -252,6 +257,12 @@ class NodeWatch:
         if present is not None and present.status.state is NodeState.UNKNOWN:
             self._liveness.admit(node.id, now=self._now())
 
+    def removed(self, node_id: str) -> None:
+        """Forget what is known of a node that was removed from the cluster."""
+        self.node_writer.removed(node_id)
+        self.identities.removed(node_id)
+        self.clocks.removed(node_id)
+
     def stands_in_line(self, node_id: str) -> None:
         """Count a node whose session is not open yet as heard."""
         self._liveness.hear(node_id, now=self._now())
@@ -310,6 +321,7 @@ class NodeWatch:
     def end(self, node_id: str) -> None:
         """End the node's session, if it has one."""
         self.node_writer.ended(node_id)
+        self.clocks.ended(node_id)
         end = self._ends.pop(node_id, None)
         if end is not None:
             end.come()

@@ -97,6 +97,7 @@ class _Opening:
         self._holder: SessionHolder | None = None
         self._end: SessionEnd | None = None
         self._must_respond = asyncio.Event()
+        self._received_at = asyncio.get_running_loop().time()
 
     async def messages(self) -> AsyncGenerator[pb.SessionResponse, None]:
         """Tell the agent that it stands in line until its session is open. Raises why it gets none."""
@@ -132,6 +133,8 @@ class _Opening:
         self._holder.session_id, self._end = await nodes.register(
             node_id, self._description, request.addr, conditions=conditions_in(request.conditions)
         )
+        waited_seconds = asyncio.get_running_loop().time() - self._received_at
+        nodes.clocks.opened(self._caller, request.time and request.time + waited_seconds)
 
     def session(self) -> Session:
         assert self._holder is not None, "the session is open"

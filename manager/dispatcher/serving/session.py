@@ -152,6 +152,7 @@ class Session:
 
     def _take_node_status(self, request: pb.HeartbeatRequest | pb.UpdateTaskStatusRequest) -> None:
         self._edge.nodes.identities.wake(self._caller.node_id)
+        self._edge.nodes.clocks.note_time(self._caller.node_id, request.time)
         if request.HasField("conditions"):
             self._edge.nodes.node_writer.report_conditions(self._caller.node_id, conditions_in(request.conditions))
 

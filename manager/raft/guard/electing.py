@@ -35,6 +35,9 @@ class Electing:
         if leader is not None and leader.id == raft_id:
             self._elections.leader_vanished(self._exchange.now)
 
+    def yield_elections(self, should_yield: bool) -> None:
+        self._elections.should_yield = should_yield
+
     def stood_still(self, seconds: float) -> None:
         self._elections.stood_still(seconds, self._exchange.now)
 

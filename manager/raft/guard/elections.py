@@ -38,6 +38,8 @@ class Elections:
         self._leader_heard_at = float("-inf")
         self.doubts_leader = False
         """The stream to the leader has ended, and nothing was heard of it since."""
+        self.should_yield = False
+        """Stand later than all others, but do stand: this member may be the only one with a complete log."""
         self._patience = 0.0
         self._deadline = 0.0
         self._canvass_term = 0
@@ -83,7 +85,7 @@ class Elections:
         self._deadline = min(self._deadline, now + doubt)
 
     def is_due(self, now: float) -> bool:
-        return now >= self._deadline
+        return now >= self._deadline + (2 * self._high if self.should_yield else 0.0)
 
     def is_sticky(self, now: float) -> bool:
         """Whether a leader was heard so lately that nobody should be helped to depose it."""

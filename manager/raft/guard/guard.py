@@ -160,6 +160,9 @@ class Guard(Transport):  # type: ignore[misc]
         elif not self._intake.is_installing:
             self._electing.canvass_if_due()
 
+    def yield_elections(self, should_yield: bool) -> None:
+        self._electing.yield_elections(should_yield)
+
     def stood_still(self, seconds: float, now: float) -> None:
         """Count the last `seconds`, in which this member did not run, as nobody's silence."""
         self._exchange.now = now

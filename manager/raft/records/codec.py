@@ -37,12 +37,24 @@ class BadMessage(InvalidArgument):
     remedy = "All managers of a cluster must run compatible versions."
 
 
+class ClockSample(Struct, frozen=True, array_like=True, tag="clock"):
+    """The sender's system clock, and the time by which it decides once that is established (manager/clock/).
+
+    No part of consensus. Sent only to members whose greeting had one: older ones would close the stream.
+    """
+
+    system_time: float
+    cluster_time: float | None = None
+
+
 class Hello(Struct, frozen=True, array_like=True, tag="hello"):
     """First on every stream: who dials, and which raft id it expects to find."""
 
     protocol: int
     sender: Member
     receiver_raft_id: str
+    clock: ClockSample | None = None
+    """Older members ignore it."""
 
 
 class Removed(Struct, frozen=True, array_like=True, tag="removed"):
@@ -159,18 +171,20 @@ Message = (
     | SnapshotReply
 )
 
+Frame = Hello | Removed | ClockSample | Message
+
 _encoder = msgspec.msgpack.Encoder()
-_decoder: "msgspec.msgpack.Decoder[Hello | Removed | Message]" = msgspec.msgpack.Decoder(Hello | Removed | Message)
+_decoder: "msgspec.msgpack.Decoder[Frame]" = msgspec.msgpack.Decoder(Frame)
 
 
-def encode_frame(message: Hello | Removed | Message) -> bytes:
+def encode_frame(message: Frame) -> bytes:
     """Return the message behind its length."""
     # Not `encode_into`: its buffer grows by reallocation, which for a large message costs more than all of the rest.
     content = _encoder.encode(message)
     return len(content).to_bytes(LENGTH_BYTES, "big") + content
 
 
-def decode(data: bytes | memoryview) -> Hello | Removed | Message:
+def decode(data: bytes | memoryview) -> Frame:
     """Raises BadMessage."""
     try:
         return _decoder.decode(data)

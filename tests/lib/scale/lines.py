@@ -17,6 +17,7 @@ from pyswarm.manager.raft.fake import SingleNodeConsensus
 from pyswarm.manager.store.changes import Create, Update
 from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import Writer
+from pyswarm.proto.clock import Clock
 from pyswarm.proto.codec.messages import to_message
 from pyswarm.proto.entropy import SeededEntropy
 from pyswarm.proto.model.objects import NodeDescription, Object
@@ -33,6 +34,19 @@ class LoopClock:
         return asyncio.get_running_loop().time()
 
     monotonic = now
+
+
+class SettableClock:
+    """A machine's clock on the event loop's time, with a wall time that is wrong by `offset`."""
+
+    def __init__(self, offset: float = 0.0) -> None:
+        self.offset = offset
+
+    def now(self) -> float:
+        return 1_700_000_000.0 + self.monotonic() + self.offset
+
+    def monotonic(self) -> float:
+        return asyncio.get_running_loop().time()
 
 
 class Leader:
@@ -54,10 +68,10 @@ class Leader:
         changes = [Update(replace(each, version=old.version)) if old else Create(each) for each, old in found]
         await self.writer.write_batch(changes)
 
-    async def lead(self) -> None:
+    async def lead(self, clock: Clock | None = None) -> None:
         """Be a new leader: the sessions with the one before end."""
         await self.stop()
-        self.edge = DispatcherEdge(store=self.store, writer=self.writer, clock=LoopClock(), entropy=self.entropy)
+        self.edge = DispatcherEdge(store=self.store, writer=self.writer, clock=clock or LoopClock(), entropy=self.entropy)
         self._running.append(self._group.create_task(self.edge.run()))
         await asyncio.sleep(0)
 

@@ -7,6 +7,7 @@ from collections.abc import AsyncIterator
 from contextlib import suppress
 from pathlib import Path
 
+import msgspec
 import pytest
 from lib.certificates import CertificateMaker, insecure_client_context
 from lib.patience import PATIENCE_SECONDS, eventually
@@ -14,7 +15,7 @@ from lib.raft_lab import LabMember, RaftLab, raft_lab
 
 from pyswarm.manager.raft import transport
 from pyswarm.manager.raft.port import Member
-from pyswarm.manager.raft.records.codec import FRAME_BYTES_MAX, Heartbeat, Hello, Removed, VoteRequest, encode_frame
+from pyswarm.manager.raft.records.codec import FRAME_BYTES_MAX, LENGTH_BYTES, ClockSample, decode, Heartbeat, Hello, Removed, VoteRequest, encode_frame
 from pyswarm.manager.raft.transport import PROTOCOL
 from pyswarm.proto.backoff import Backoff
 from pyswarm.proto.errors import NotLeader, OutcomeUnknown, Unavailable
@@ -293,3 +294,14 @@ async def test_a_copy_of_a_manager_is_hung_up_on_and_the_one_at_its_address_stay
     await eventually(lambda: [incoming.source for incoming in accepted] == ["127.0.0.1"])
     for _, writer in streams.values():
         writer.close()
+
+
+def test_a_greeting_with_a_clock_is_read_by_members_that_know_of_none() -> None:
+    class OlderHello(msgspec.Struct, array_like=True, tag="hello"):
+        protocol: int
+        sender: Member
+        receiver_raft_id: str
+
+    frame = encode_frame(Hello(PROTOCOL, STRANGER, "raft-1", ClockSample(1.0)))[LENGTH_BYTES:]
+    assert msgspec.msgpack.decode(frame, type=OlderHello | Removed) == OlderHello(PROTOCOL, STRANGER, "raft-1")
+    assert decode(msgspec.msgpack.encode(OlderHello(PROTOCOL, STRANGER, "r"))) == Hello(PROTOCOL, STRANGER, "r")

@@ -129,6 +129,15 @@ async def test_a_certificate_that_has_expired_is_renewed_and_whoever_waits_for_t
     await node.pool.close()
 
 
+async def test_an_agent_that_waits_for_a_renewal_goes_on_when_its_clock_is_corrected(node: Node):
+    node.clock.advance(100 * DAY)
+    async with asyncio.timeout(PATIENCE_SECONDS), asyncio.TaskGroup() as group:
+        waiting = group.create_task(node.credentials.until_valid())
+        await asyncio.sleep(0)
+        assert not waiting.done()
+        node.clock.advance(-100 * DAY)
+
+
 def test_the_moment_lies_in_the_second_half_of_the_validity_and_differs_from_node_to_node(tmp_path: Path):
     ca = ClusterCA()
     certificate = x509.load_pem_x509_certificate(read_certificates(ca.issue(tmp_path / "c", "w1"))[1])

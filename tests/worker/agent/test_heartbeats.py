@@ -9,6 +9,7 @@ import grpc
 import grpc.aio
 import pytest
 from lib.patience import PATIENCE_SECONDS, eventually
+from lib.scale.lines import SettableClock
 from lib.sim.virtual_time import VirtualLoop
 
 from pyswarm.proto.entropy import SYSTEM_ENTROPY
@@ -43,6 +44,8 @@ class Dispatcher(dispatcher_pb2_grpc.DispatcherServicer):
         self.apart = 0.0
         self.is_silent = False
         self.must_end_on_report = False
+        self.times: list[float] = []
+        self.is_duplicate = False
         self.refuses = False
         """Whether the node was removed."""
 
@@ -50,6 +53,8 @@ class Dispatcher(dispatcher_pb2_grpc.DispatcherServicer):
         self, request_iterator: AsyncIterator[pb.SessionRequest], context: Any
     ) -> AsyncIterator[pb.SessionResponse]:
         self.sessions += 1
+        if self.is_duplicate:
+            yield pb.SessionResponse(session=pb.SessionMessage(is_duplicate=True))
         if self.refuses:
             await context.abort(grpc.StatusCode.PERMISSION_DENIED, "the node was removed")
         session_id = f"session{self.sessions}"
@@ -57,6 +62,7 @@ class Dispatcher(dispatcher_pb2_grpc.DispatcherServicer):
             kind = request.WhichOneof("what") or ""
             if (body := getattr(request, kind)).HasField("conditions"):
                 self.conditions.append((kind, [condition.type for condition in body.conditions.conditions]))
+            self.times += [body.time] if body.time else []
             if request.HasField("open"):
                 opened = pb.SessionMessage(session_id=session_id, heartbeat_period_seconds=self.period)
                 yield pb.SessionResponse(session=opened)
@@ -106,11 +112,15 @@ class Pool:
 class NoTasks:
     """What a session needs of an agent that holds nothing."""
 
+    def __init__(self) -> None:
+        self.taken: list[Told] = []
+
     async def resumed(self) -> None:
         """There is nothing to wait for."""
 
     def take(self, told: Told) -> None:
         assert not told.tasks
+        self.taken.append(told)
 
     def statuses(self) -> dict[str, TaskStatus]:
         return {}
@@ -120,9 +130,10 @@ class Node:
     def __init__(self, socket: Path) -> None:
         self.dispatcher, self.pool, self.reporter = Dispatcher(), Pool(socket), Reporter()
         self.conditions: tuple[NodeCondition, ...] = ()
+        self.agent, self.clock = NoTasks(), SettableClock()
         self.sessions = Sessions(
             pool=cast(ManagerPool, self.pool),
-            agent=cast(Agent, NoTasks()),
+            agent=cast(Agent, self.agent),
             reporter=self.reporter,
             entropy=SYSTEM_ENTROPY,
             describe=NodeDescription,
@@ -130,6 +141,7 @@ class Node:
             on_message=self._told,
             contact=Contact(),
             conditions=lambda: self.conditions,
+            clock=self.clock,
         )
 
     async def _told(self, message: pb.SessionMessage) -> None: ...
@@ -168,6 +180,22 @@ async def test_changed_conditions_are_sent_before_a_heartbeat_is_due_and_again_i
     node.conditions = ()
     await eventually(lambda: len(node.dispatcher.conditions) == 3)
     assert node.dispatcher.conditions == [("heartbeat", [DISK_FULL]), ("open", [DISK_FULL]), ("heartbeat", [])]
+
+
+async def test_the_time_is_sent_at_the_opening_and_after_a_jump_but_not_with_every_heartbeat(node: Node):
+    await eventually(lambda: node.dispatcher.beats.qsize() >= 3)
+    before = len(node.dispatcher.times)
+    node.clock.offset = 3600.0
+    beats = node.dispatcher.beats.qsize()
+    await eventually(lambda: node.dispatcher.beats.qsize() >= beats + 3)
+    assert (before, len(node.dispatcher.times)) == (1, 2)
+    assert node.dispatcher.times[1] > node.dispatcher.times[0] + 3600.0
+
+
+async def test_a_machine_that_is_refused_as_a_duplicate_gives_up_its_tasks(node: Node):
+    node.dispatcher.refuses = node.dispatcher.is_duplicate = True
+    await eventually(lambda: bool(node.agent.taken))
+    assert (node.dispatcher.sessions, node.agent.taken[0].is_complete) == (1, True)
 
 
 async def test_unchanged_conditions_are_not_sent_again(node: Node):

@@ -1,0 +1,26 @@
+"""A wall clock that does not jump by itself. monitor.py decides when it does."""
+
+from pyswarm.manager.clock.agreement import TOLERANCE_SECONDS
+from pyswarm.proto.clock import Clock, wall_offset
+
+
+class ClusterClock:
+    """Implements `Clock`. Shows the system's time; after a jump of that, it runs on by the monotonic clock.
+
+    The jump is noticed in the very call that would have returned the wrong time, so no decision ever sees it.
+    """
+
+    def __init__(self, system: Clock) -> None:
+        self.system = system
+        self.offset = wall_offset(system)
+        """Cluster time minus monotonic time."""
+
+    def now(self) -> float:
+        wall, monotonic = self.system.now(), self.system.monotonic()
+        if abs(wall - monotonic - self.offset) > TOLERANCE_SECONDS:
+            return monotonic + self.offset
+        self.offset = wall - monotonic
+        return wall
+
+    def monotonic(self) -> float:
+        return self.system.monotonic()

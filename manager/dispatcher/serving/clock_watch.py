@@ -1,0 +1,83 @@
+"""The agents' clocks as the leader knows them: their offsets, the ClockSkew condition, and whom a clock keeps away.
+
+manager/clock/monitor.py says which time is right; manager/dispatcher/clock_skew.py decides on the condition.
+"""
+
+import math
+from collections.abc import Mapping
+
+from pyswarm.manager.dispatcher.clock_skew import DISRUPTIVE_SECONDS, SkewTracker
+from pyswarm.manager.dispatcher.serving.node_writer import NodeWriter
+from pyswarm.manager.store.store import Store
+from pyswarm.proto.clock import Clock
+from pyswarm.proto.model.conditions import CLOCK_SKEW
+from pyswarm.proto.rpc.identity import Caller
+from pyswarm.proto.silence import OUTAGE_RETURN_SECONDS
+
+
+class ClockWatch:
+    """Lives while this manager leads."""
+
+    def __init__(self, *, store: Store, node_writer: NodeWriter, clock: Clock) -> None:
+        self._node_writer = node_writer
+        self._clock = clock
+        self.offsets: dict[str, float] = {}
+        """By node with a session: its wall time minus this manager's monotonic time."""
+        self._tracker = SkewTracker(
+            node.id for node in store.view.nodes() if any(each.type == CLOCK_SKEW for each in node.status.conditions)
+        )
+        self._managers: Mapping[str, float] = {}
+        self._own_skew = 0.0
+        """How far this machine's system clock is from the cluster time."""
+        self._certificates: dict[str, tuple[float, float]] = {}
+        """By node: from when to when the certificate of its last session is valid."""
+        self._excused_until: dict[str, float] = {}
+
+    def opened(self, caller: Caller, time: float) -> None:
+        """A node has opened a session; `time` is 0 if its agent is too old to send one."""
+        self._certificates[caller.node_id] = (caller.issued_at, caller.expires_at)
+        self._excused_until.pop(caller.node_id, None)
+        self.note_time(caller.node_id, time)
+        if not time and caller.node_id in self._tracker.skews:  # nothing would ever clear it
+            self._tracker.forget(caller.node_id)
+            self._node_writer.observe_condition(caller.node_id, CLOCK_SKEW, None)
+
+    def note_time(self, node_id: str, time: float) -> None:
+        if time and math.isfinite(time):
+            self.offsets[node_id] = time - self._clock.monotonic()
+
+    def ended(self, node_id: str) -> None:
+        self.offsets.pop(node_id, None)
+
+    def removed(self, node_id: str) -> None:
+        self.ended(node_id)
+        self._tracker.forget(node_id)
+        self._certificates.pop(node_id, None)
+        self._excused_until.pop(node_id, None)
+
+    def judge(self, reference: float | None, managers: Mapping[str, float], *, own_offset: float) -> None:
+        """Update the conditions, unless `reference` is None. `managers`: the offsets of those that Raft hears."""
+        now = self._clock.monotonic()
+        self._managers, self._own_skew = managers, now + own_offset - self._clock.now()
+        if reference is not None:
+            for node_id, condition in self._tracker.update({**self.offsets, **managers}, reference, now=now).items():
+                self._node_writer.observe_condition(node_id, CLOCK_SKEW, condition)
+
+    def excuses_silence(self, node_id: str) -> bool:
+        """Return whether a silent node may be alive, and kept from its session by a clock or its expired certificate.
+
+        A failed TLS handshake shows nobody which node it was, so this is inferred. Where the node itself has to act, it
+        gets as long as after an outage.
+        """
+        now = self._clock.now()
+        # Of a node without a session under this leader, only so much is certain.
+        begins, ends = self._certificates.get(node_id, (now - DISRUPTIVE_SECONDS, now + DISRUPTIVE_SECONDS))
+        if begins <= now <= ends and not begins <= now + self._own_skew <= ends:
+            return True  # it is this machine that rejects the node's certificate
+        is_skewed = self._tracker.may_fail_tls(node_id)
+        if is_skewed and node_id in self._managers:
+            return True  # Raft, which goes by the cluster time, still hears the machine
+        if is_skewed or not begins <= now <= ends:
+            monotonic = self._clock.monotonic()
+            return monotonic < self._excused_until.setdefault(node_id, monotonic + OUTAGE_RETURN_SECONDS)
+        return False
