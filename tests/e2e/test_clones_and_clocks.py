@@ -25,6 +25,8 @@ def faulty(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     try:
         for host in lab.hosts.values():
             enable_clock_offset(host)
+            # So that on a busy machine only the faults change the leader.
+            host.extra_config = "[raft]\nelection-seconds = [3.0, 6.0]\n"
         lab.start_network()
         lab.form_cluster()
         cluster = Cluster(lab)
@@ -63,7 +65,8 @@ def test_a_clone_is_refused_also_by_the_next_leader_and_can_join_as_a_new_node(f
     faulty.until(lambda: faulty.leader() != leader, "another leader")
     leader = faulty.leader()
     faulty.until(
-        lambda: faulty.log(leader, "pyswarm-manager").count("duplicate node identity") > refusals[leader], "the next refusal"
+        lambda: faulty.log(leader, "pyswarm-manager").count("duplicate node identity") > refusals[leader],
+        "the next refusal",
     )
 
     clone.run("pyswarm", "leave", "--force")

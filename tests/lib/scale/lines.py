@@ -71,7 +71,9 @@ class Leader:
     async def lead(self, clock: Clock | None = None) -> None:
         """Be a new leader: the sessions with the one before end."""
         await self.stop()
-        self.edge = DispatcherEdge(store=self.store, writer=self.writer, clock=clock or LoopClock(), entropy=self.entropy)
+        self.edge = DispatcherEdge(
+            store=self.store, writer=self.writer, clock=clock or LoopClock(), entropy=self.entropy
+        )
         self._running.append(self._group.create_task(self.edge.run()))
         await asyncio.sleep(0)
 

@@ -105,7 +105,9 @@ async def a_world(*offsets: float, workers: int = 0) -> AsyncIterator[World]:
             leader.start(manager.monitor.run(manager))
         now = SettableClock().now()
         for name in names:
-            world.agents[name] = FakeMachine(leader, "10.0.0.1", name, node_id=name, expires_at=now + 90 * DAY, time=now)
+            world.agents[name] = FakeMachine(
+                leader, "10.0.0.1", name, node_id=name, expires_at=now + 90 * DAY, time=now
+            )
         await time_passes(2.5)
         yield world
 
@@ -119,7 +121,9 @@ async def test_a_leader_whose_clock_jumps_keeps_the_time_steps_down_and_loses_no
         assert first.error == 0
         await time_passes(2 * SETTLE_SECONDS)
         assert (first.error, first.yields, world.leads) == (0, True, second.member)
-        assert world.skewed() == {"m1": f"its clock is 100 days {'ahead of' if seconds > 0 else 'behind'} the cluster's"}
+        assert world.skewed() == {
+            "m1": f"its clock is 100 days {'ahead of' if seconds > 0 else 'behind'} the cluster's"
+        }
         assert all(agent.has_session for agent in world.agents.values())
         first.system.offset = 0.0
         await time_passes(CLEAR_AFTER_SECONDS + 3.0)

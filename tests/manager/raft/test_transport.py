@@ -15,7 +15,17 @@ from lib.raft_lab import LabMember, RaftLab, raft_lab
 
 from pyswarm.manager.raft import transport
 from pyswarm.manager.raft.port import Member
-from pyswarm.manager.raft.records.codec import FRAME_BYTES_MAX, LENGTH_BYTES, ClockSample, decode, Heartbeat, Hello, Removed, VoteRequest, encode_frame
+from pyswarm.manager.raft.records.codec import (
+    FRAME_BYTES_MAX,
+    LENGTH_BYTES,
+    ClockSample,
+    Heartbeat,
+    Hello,
+    Removed,
+    VoteRequest,
+    decode,
+    encode_frame,
+)
 from pyswarm.manager.raft.transport import PROTOCOL
 from pyswarm.proto.backoff import Backoff
 from pyswarm.proto.errors import NotLeader, OutcomeUnknown, Unavailable
