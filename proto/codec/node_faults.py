@@ -28,7 +28,9 @@ def node_condition_of(error: BaseException | None) -> str:
 
     An error whose cause is no OSError can declare the type in an attribute `node_condition`.
     """
-    while error is not None:
+    visited: set[int] = set()  # `raise member from group` makes a cycle
+    while error is not None and id(error) not in visited:
+        visited.add(id(error))
         if declared := getattr(error, "node_condition", ""):
             return str(declared)
         if isinstance(error, OSError):
