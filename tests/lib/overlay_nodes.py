@@ -78,9 +78,10 @@ class PlainCable:
         self.peers: set[int] = set()
         self._switch = switch
 
-    def converge(self, *, namespace: Path, place: OwnPlace, peers: Collection[Peer], mtu: int) -> None:
+    def converge(self, *, namespace: Path, place: OwnPlace, peers: Collection[Peer], mtu: int) -> list[str]:
         self._switch.join(namespace, ENCRYPTING_DEVICE, place.number, {stand_in(place.number): 8}, mtu=mtu)
         self.peers = {peer.number for peer in peers}
+        return []
 
     def follow(self, turns: Iterable[Turn[Peer]], /) -> None:
         for old, new in turns:

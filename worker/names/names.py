@@ -18,9 +18,11 @@ from pyswarm.worker.names import entries, rules
 from pyswarm.worker.names.demand import Demand
 from pyswarm.worker.names.names_file import Writer, admitted_in
 from pyswarm.worker.names.records import Admitted, Dismissed, Record
-from pyswarm.worker.network import namespaces
-from pyswarm.worker.network.looking import keep_looking
+from pyswarm.worker.network import dumps, namespaces
+from pyswarm.worker.network.health import RepairFailures
+from pyswarm.worker.network.looking import keep_looking, log_restored
 from pyswarm.worker.network.nft import run_once
+from pyswarm.worker.network.scripts import Table
 from pyswarm.worker.network.views import Changes, Views
 
 T = TypeVar("T")
@@ -29,11 +31,16 @@ LOOK_SECONDS = 30.0
 """The server ends at the second look that finds no network. To start it takes as long as ten containers do, and where
 one job follows the other each would wait for that."""
 
+REPAIR_SECONDS = 4.0
+
+_RATE_LIMIT_TABLE = Table("ip", rules.TABLE)
+
 
 class Names:
     """A `views.Follower`. What a method has returned from is what the next question sees."""
 
     def __init__(self, paths: NodePaths) -> None:
+        self.failures = RepairFailures()
         self._paths = paths
         self._demand = Demand(paths)
         self._thread = ThreadPoolExecutor(max_workers=1, thread_name_prefix="names")
@@ -43,6 +50,7 @@ class Names:
         self._file = Writer(paths.names_file, self._everything)
         self._limited = 0
         """The overlay namespace in which floods are limited, by its inode."""
+        self._rate_limit_rules = dumps.Census()
         self._looks_left = 0
         """For so many looks the file stays without a network, and the server with it."""
 
@@ -58,8 +66,18 @@ class Names:
         await self._run(lambda: self._follow(views, changes))
 
     async def keep(self) -> None:
-        """End the server when it has been of no use for a while, until cancelled."""
-        await keep_looking(self.look, seconds=LOOK_SECONDS, at="the name server's use")
+        """End the server when it has been of no use for a while, and restore its rules, until cancelled."""
+        async with asyncio.TaskGroup() as group:
+            group.create_task(keep_looking(self.look, seconds=LOOK_SECONDS, at="the name server's use"), name="end-dns")
+            repairing = keep_looking(
+                self.repair, seconds=REPAIR_SECONDS, at="the DNS rate limit", failures=self.failures
+            )
+            group.create_task(repairing, name="repair-dns")
+
+    async def repair(self) -> None:
+        """Restore the table in the overlay namespace that limits each container's rate of queries."""
+        if self._admitted:
+            await self._run(self._restore_rate_limit)
 
     async def look(self) -> None:
         if await self._run(self._ends_unused):
@@ -148,7 +166,18 @@ class Names:
         overlay = self._paths.overlay_namespace
         if (inode := overlay.stat().st_ino) != self._limited:
             _run_in(overlay, rules.limiting())
+            self._rate_limit_rules = namespaces.visit(overlay, lambda: dumps.Census([_RATE_LIMIT_TABLE]))
             self._limited = inode
+
+    def _restore_rate_limit(self) -> None:
+        overlay = self._paths.overlay_namespace
+        if not namespaces.is_pinned(overlay):
+            return  # the overlay pins it again
+        is_damaged = not namespaces.visit(overlay, self._rate_limit_rules.holds)
+        if is_damaged:
+            self._limited = 0
+        self._limit_floods()
+        log_restored([f"nftables table {_RATE_LIMIT_TABLE}"] if is_damaged else [], namespace="overlay")
 
     def _dismiss(self, container_id: str) -> None:
         if (admitted := self._admitted.get(container_id)) is None:

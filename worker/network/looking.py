@@ -1,13 +1,15 @@
 """Look after a part of the network again and again. What a look does is the part's own."""
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 
 from pyswarm.proto.errors import SwarmError
 from pyswarm.proto.log import get_logger
 from pyswarm.worker.network.health import RepairFailures
 
 log = get_logger(__name__)
+
+_NAMED_MAX = 12
 
 
 async def keep_looking(
@@ -33,3 +35,23 @@ async def keep_looking(
             failures.record(at, error)
         else:
             failures.clear(at)
+
+
+def run_all(*steps: Callable[[], None]) -> None:
+    """Run every step, also after one has failed, and then raise the first SwarmError or OSError."""
+    errors: list[SwarmError | OSError] = []
+    for step in steps:
+        try:
+            step()
+        except (SwarmError, OSError) as error:
+            errors.append(error)
+    if errors:
+        raise errors[0]
+
+
+def log_restored(pieces: Sequence[str], **fields: str) -> None:
+    """Log the pieces of kernel state that were restored, if there are any. `fields` say where they are."""
+    if pieces:
+        more = f" and {len(pieces) - _NAMED_MAX} more" if len(pieces) > _NAMED_MAX else ""
+        what = ", ".join(pieces[:_NAMED_MAX]) + more
+        log.warning("restored network state that another program changed", restored=what, **fields)

@@ -140,9 +140,8 @@ class Networks:
 
         A single failed attempt is enough, so the caller debounces the result.
         """
-        repairs = (
-            failure for part in (self._guard, self._overlay, self._machine) for failure in part.failures.current()
-        )
+        parts = (self._guard, self._overlay, self._machine, self._names)
+        repairs = (failure for part in parts for failure in part.failures.current())
         return network_conditions([*self._following.failures(), *repairs])
 
     # -- containers

@@ -104,7 +104,7 @@ class NodeNetwork:
         members = {task_id: self._member(task_id) for task_id in self._addresses.held}
         self._published = {task_id: ports for task_id, ports in expected.items() if ports and task_id in members}
         # First, so that the firewall which replaces the previous worker's protects the same addresses.
-        await self._run(lambda: self._side_made().entrances.start({each.id: entrances_of(each) for each in own}))
+        await self._run(lambda: self._side_made().start_entrances({each.id: entrances_of(each) for each in own}))
         await self._run(lambda: self._side.start(members, expected))
         self._is_started = True
         if (views := self._views) is not None:
@@ -189,7 +189,7 @@ class NodeNetwork:
 
     async def let_in(self, container_id: str, entrances: Entrances) -> None:
         """Have these be the ways from the machine and the world to a container of one's own."""
-        await self._run(lambda: self._side.entrances.put(container_id, entrances))
+        await self._run(lambda: self._side.put_entrances(container_id, entrances))
 
     async def detach(self, task_id: str) -> None:
         """Take a task's namespace, wire and address away; does nothing when it has none."""

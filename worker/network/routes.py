@@ -4,6 +4,7 @@ import socket
 import struct
 from collections.abc import Iterable
 from ipaddress import IPv4Network, collapse_addresses
+from itertools import islice, takewhile
 from pathlib import Path
 from typing import NamedTuple
 
@@ -26,6 +27,13 @@ class Route(NamedTuple):
 def routes() -> list[Route]:
     """Return the routes of the calling thread's network namespace."""
     return parse(_FILE.read_text())
+
+
+def default_route_links() -> set[str]:
+    """Return the links of the IPv4 default routes. The kernel lists those first, so a large table is not read."""
+    with _FILE.open() as table:
+        rows = takewhile(lambda row: int(row[1], 16) == 0, map(str.split, islice(table, 1, None)))
+        return {row[0] for row in rows} - {"*"}  # a blackhole route has no link
 
 
 def foreign_networks(found: Iterable[Route]) -> list[IPv4Network]:

@@ -21,6 +21,8 @@ from pyswarm.worker.network.views import Turn
 
 _STAND_INS6 = int(IPv6Address("fe80::f000:0"))
 
+_Entries = set[Neighbour | FdbEntry]
+
 
 class End(NamedTuple):
     """This node's end of a tunnel: its number, its data address, the UDP port, and the size of what goes in.
@@ -60,21 +62,27 @@ class Tunnel:
         self._made_at = made_at
         self._end: End | None = None
 
-    def converge(self, end: End, peers: Collection[Peer]) -> None:
+    def converge(self, end: End, peers: Collection[Peer]) -> list[str]:
         """Have the device be there and up, with these peers. It is made anew only for another port, address or number.
 
-        Raises FailedPrecondition when the kernel has no VXLAN or another program has the port.
+        Returns what it changed. Raises FailedPrecondition when the kernel has no VXLAN or another program has the port.
         """
         link = self._device(end)
+        changed = []
         if not link.is_up or link.mtu != end.mtu:
             self._put_up(end)
+            changed.append(f"link {self.name}")
         # The uplink has merged what can be merged before it was unwrapped: to try again costs each packet a queue.
         self._door.merge_no_packets(self.name)
         self.index, self._end = link.ifindex, end
-        self._change(
-            {*self._door.neighbours(self.index), *self._door.fdb_entries(self.index)},
-            {entry for peer in peers for entry in self._entries(peer)},
-        )
+        had, wanted = self._present_and_wanted(peers)
+        self._change(had, wanted)
+        return changed + self._describe(had ^ wanted)
+
+    def differing_entries(self, peers: Collection[Peer]) -> list[str]:
+        """Describe the neighbour and FDB entries that `converge` would change."""
+        had, wanted = self._present_and_wanted(peers)
+        return self._describe(had ^ wanted)
 
     def follow(self, turns: Iterable[Turn[Peer]]) -> None:
         """Take in peers that came, went or have another address, after a `converge`."""
@@ -94,7 +102,7 @@ class Tunnel:
         vxlan = Vxlan(self._vni, end.port, str(ip_address(end.address)))
         hardware_address = tunnel_hardware_address(end.number)
         link = self._door.link(self.name)
-        if link is not None and (link.vxlan, link.hardware_address) == (vxlan, hardware_address):
+        if link is not None and (link.vxlan, link.hardware_address, link.master) == (vxlan, hardware_address, 0):
             return link
         self.remove()
         with ExitStack() as stack:
@@ -124,6 +132,14 @@ class Tunnel:
                 f"another program of this node has the data path port, udp {end.port}",
                 remedy=f"Stop it (`ss -ulpn sport = {end.port}` names it), or give the cluster another data path port.",
             ) from error
+
+    def _present_and_wanted(self, peers: Collection[Peer]) -> tuple[_Entries, _Entries]:
+        present: _Entries = {*self._door.neighbours(self.index), *self._door.fdb_entries(self.index)}
+        return present, {entry for peer in peers for entry in self._entries(peer)}
+
+    def _describe(self, entries: Iterable[Neighbour | FdbEntry]) -> list[str]:
+        kinds = {Neighbour: "neighbour", FdbEntry: "FDB entry"}
+        return sorted({f"{self.name} {kinds[type(entry)]} {entry[1]}" for entry in entries})
 
     def _entries(self, peer: Peer | None) -> list[Neighbour | FdbEntry]:
         assert self._end is not None, "converge comes first"

@@ -6,11 +6,13 @@ from pathlib import Path
 
 from pyswarm.proto.log import get_logger
 from pyswarm.worker.network import namespaces
+from pyswarm.worker.network.looking import log_restored
 from pyswarm.worker.network.machine.ipam import SUBNETS, choose_subnet, gateway_of
 from pyswarm.worker.network.machine.joining import Joining
 from pyswarm.worker.network.machine.links import Links, make_alone
 from pyswarm.worker.network.machine.plan import BRIDGE, host_link
-from pyswarm.worker.network.routes import Route, routes
+from pyswarm.worker.network.machine.veths import Veth, Veths
+from pyswarm.worker.network.routes import GATEWAYS_LINK, Route, routes
 
 log = get_logger(__name__)
 
@@ -22,6 +24,7 @@ class Bridge:
         directory.mkdir(parents=True, exist_ok=True)
         self._directory = directory
         self._links = Links()
+        self.veths = Veths(self._links)
         self._has_ipv6 = False
         self.subnet = subnet or _subnet_beside(routes())
         self._links.ensure_bridge(gateway_of(self.subnet), self.subnet.prefixlen)
@@ -29,19 +32,35 @@ class Bridge:
         """That one, and those from before the setting was another one, for as long as tasks have addresses in them."""
         self._index = 0
         """Of the bridge that is known to have all wires. A predecessor's may have been deleted since it ended."""
+        self._hardware_address = self._links.door.existing_link(BRIDGE).hardware_address
+        """Containers have it in their ARP caches."""
 
     def mend(self) -> None:
-        """Have the bridge be there and up with its addresses and wires, also when somebody has deleted it."""
-        if (index := self._links.bridge_index()) and index == self._index:
-            return
-        if self._index:
-            log.warning("somebody has removed the bridge or put it down: it is set up again", link=BRIDGE)
-        for subnet in (self.subnet, *self.subnets - {self.subnet}):
-            self._links.ensure_bridge(gateway_of(subnet), subnet.prefixlen)
-        if self._has_ipv6:
-            self._links.ensure_ipv6()
-        self._links.put_into_bridge(host_link(path.name) for path in self._directory.iterdir())
-        self._index = self._links.bridge_index()
+        """Restore the bridge with its sysctls, addresses and routes. A new bridge also gets its ports back."""
+        gateways = [(gateway_of(each), each.prefixlen) for each in (self.subnet, *self.subnets - {self.subnet})]
+        if self._links.bridge() is None:
+            # A bridge that was renamed would keep the addresses and routes.
+            for link in self._links.door.links():
+                if link.ifindex == self._index:
+                    self._links.cut(link.name)
+            self._links.ensure_bridge(*gateways[0])
+            log_restored([f"bridge {BRIDGE}"])
+        log_restored(
+            self._links.restore_bridge(gateways, hardware_address=self._hardware_address, has_ipv6=self._has_ipv6)
+        )
+        if (index := self._links.door.existing_state(BRIDGE).ifindex) != self._index:
+            self._links.put_into_bridge(host_link(path.name) for path in self._directory.iterdir())
+            self._index = index
+
+    def restore_uplink_forwarding(self, data_address: str) -> None:
+        log_restored(self._links.restore_uplink_forwarding(data_address))
+
+    def restore_network_gateways(self, gateways: Collection[tuple[str, int]]) -> None:
+        """Restore the link that holds the gateways of this node's networks. own/entrances.py creates it."""
+        if gateways and self._links.door.state(GATEWAYS_LINK) is None:
+            log_restored([f"link {GATEWAYS_LINK}"])
+        elif gateways:
+            log_restored(self._links.restore_gateways(GATEWAYS_LINK, sorted(gateways)))
 
     def subnet_of(self, address: str) -> IPv4Network | None:
         """Return the subnet that an address is in, the present one before others."""
@@ -63,13 +82,23 @@ class Bridge:
         subnet = self.subnet_of(address)
         assert subnet is not None, "an address is claimed in the present subnet"
         self._links.wire(host_link(task_id), namespace, address, subnet.prefixlen, gateway_of(subnet), joining)
+        self.veths.add(Veth(task_id, namespace, address, subnet.prefixlen, gateway_of(subnet), joining))
+
+    def adopt(self, task_id: str, address: str, joining: Joining) -> None:
+        """Keep the veth pair that a previous worker created intact, unless the machine was rebooted since."""
+        namespace = self._directory / task_id
+        subnet = self.subnet_of(address) if address else None
+        if subnet is not None and namespaces.is_pinned(namespace):
+            self.veths.add(Veth(task_id, namespace, address, subnet.prefixlen, gateway_of(subnet), joining))
 
     def cut(self, task_id: str) -> None:
         """Take a task's wire away; its namespace stays."""
+        self.veths.discard(task_id)
         self._links.cut(host_link(task_id))
 
     def unwire(self, task_id: str) -> None:
         """Let a task's namespace go. Its address and its wire's name are free at once, and nothing is waited for."""
+        self.veths.discard(task_id)
         self._links.retired.add(host_link(task_id))
         namespaces.remove(self._directory / task_id)
 
@@ -91,6 +120,7 @@ class Bridge:
         self._links.cut(BRIDGE)
 
     def close(self) -> None:
+        self.veths.close()
         self._links.close()
 
 

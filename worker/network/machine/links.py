@@ -4,16 +4,31 @@ import errno
 import os
 import socket
 import time
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
+from contextlib import suppress
+from ipaddress import IPv4Network
 from pathlib import Path
 
+from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.proto.log import get_logger
 from pyswarm.worker.network import namespaces, rtnetlink
+from pyswarm.worker.network.link_state import ETHERNET_MTU, LinkState, prefix_route, restore_link, setup_requests
 from pyswarm.worker.network.machine import routing_switches
 from pyswarm.worker.network.machine.ipam import GATEWAY6, SUBNET6, address6_of
 from pyswarm.worker.network.machine.joining import PLAIN, Joining
 from pyswarm.worker.network.machine.plan import BRIDGE, hardware_address_of
-from pyswarm.worker.network.rtnetlink import EXISTS, GONE, LOOPBACK_INDEX, Door, Request, Retired
+from pyswarm.worker.network.routes import default_route_links
+from pyswarm.worker.network.rtnetlink import (
+    EXISTS,
+    GONE,
+    LOCAL_TABLE,
+    LOOPBACK_INDEX,
+    Door,
+    Link,
+    Request,
+    Retired,
+    Route,
+)
 
 log = get_logger(__name__)
 
@@ -21,6 +36,8 @@ _INSIDE_INDEX = 1000
 """Chosen by us, so that what follows can be asked in one go; beyond what a kernel's own links of a namespace take."""
 
 _PASSAGE_SECONDS = 2.0
+
+_IPV6_GATEWAYS = (GATEWAY6, str(SUBNET6.network_address + 1))
 
 
 class Links:
@@ -30,6 +47,10 @@ class Links:
         self._door = Door()
         self.retired = Retired(self._door)
         self._namespace = os.open("/proc/thread-self/ns/net", os.O_RDONLY | os.O_CLOEXEC)
+
+    @property
+    def door(self) -> Door:
+        return self._door
 
     def close(self) -> None:
         self._door.close()
@@ -46,22 +67,82 @@ class Links:
         index = socket.if_nametoindex(BRIDGE)
         self._door.ask([rtnetlink.link_up(index)])
         self._door.ask([rtnetlink.new_address(index, address, prefix_length)], accept=EXISTS)
-        routing_switches.forward_ipv4()
-        # Lets the machine itself reach published ports at 127.0.0.1.
-        routing_switches.set_of_link("ipv4", BRIDGE, route_localnet=1)
+        _set_ipv4_sysctls()
 
     def ensure_ipv6(self) -> None:
         """Make the bridge the gateway for IPv6 as well; may be repeated. Raises FailedPrecondition without IPv6."""
-        routing_switches.forward_ipv6()
-        routing_switches.set_of_link("ipv6", BRIDGE, accept_ra=0, disable_ipv6=0)
+        _set_ipv6_sysctls()
         index = socket.if_nametoindex(BRIDGE)
-        own = (GATEWAY6, str(SUBNET6.network_address + 1))
-        self._door.ask([rtnetlink.new_address(index, each, SUBNET6.prefixlen) for each in own], accept=EXISTS)
+        self._door.ask(
+            [rtnetlink.new_address(index, each, SUBNET6.prefixlen) for each in _IPV6_GATEWAYS], accept=EXISTS
+        )
 
-    def bridge_index(self) -> int:
-        """Return the index of the bridge if it is there and up, else 0."""
+    def bridge(self) -> Link | None:
+        """Return the bridge if it exists. Raises FailedPrecondition if another kind of link has its name."""
         link = self._door.link(BRIDGE)
-        return link.ifindex if link is not None and link.is_up else 0
+        if link is not None and link.kind != "bridge":
+            raise FailedPrecondition(
+                f"link {BRIDGE} is not a bridge", remedy=f"Delete or rename it on the node: `ip link delete {BRIDGE}`."
+            )
+        return link
+
+    def restore_bridge(
+        self, gateways: Collection[tuple[str, int]], *, hardware_address: str, has_ipv6: bool
+    ) -> list[str]:
+        """Restore the attributes, sysctls, addresses and routes of the existing bridge; return what differed."""
+        # The MTU comes first: below 1280 a link has no IPv6 sysctls.
+        restored = restore_link(self._door, BRIDGE, LinkState(ETHERNET_MTU, hardware_address))
+        restored += _set_ipv4_sysctls()
+        if has_ipv6:
+            restored += _set_ipv6_sysctls()
+            route = prefix_route(str(SUBNET6.network_address), SUBNET6.prefixlen, GATEWAY6)
+            addresses = tuple((each, SUBNET6.prefixlen) for each in _IPV6_GATEWAYS)
+            restored += restore_link(self._door, BRIDGE, LinkState(addresses=addresses, routes=(route,)))
+        return restored + self.restore_gateways(BRIDGE, gateways)
+
+    def restore_gateways(self, name: str, gateways: Collection[tuple[str, int]]) -> list[str]:
+        """Restore a link's IPv4 addresses, given with their prefix lengths, and the routes that come with them."""
+        routes = tuple(_subnet_route(*each) for each in gateways)
+        restored = restore_link(self._door, name, LinkState(addresses=tuple(gateways), routes=routes))
+        index = self._door.existing_state(name).ifindex
+        local = {route.destination for route in self._door.routes(LOCAL_TABLE, link=index)}
+        for address, _ in gateways:
+            if address not in local:
+                self._door.ask([rtnetlink.put_route(rtnetlink.local_route(address, 32, index))])
+                restored.append(f"{name} local route {address}")
+        return restored
+
+    def restore_uplink_forwarding(self, data_address: str) -> list[str]:
+        """Enable IPv4 forwarding on the links with a default route or the data address, and on no others."""
+        indexes = [each.link for each in self._door.addresses(family=socket.AF_INET) if each.address == data_address]
+        restored = []
+        for name in sorted({*default_route_links(), *map(socket.if_indextoname, indexes)}):
+            with suppress(FileNotFoundError):  # the link was deleted since
+                restored += routing_switches.set_of_link("ipv4", name, forwarding=1)
+        return restored
+
+    def restore_port(self, link: Link, bridge: int) -> list[str]:
+        """Restore the host end of a container's veth pair as a port of the bridge; return what differed."""
+        name, is_port = link.name, link.master == bridge
+        checks = {
+            f"master {BRIDGE}": is_port,
+            "up": link.is_up,
+            f"mtu {ETHERNET_MTU}": link.mtu >= ETHERNET_MTU,
+            "hairpin on": link.has_hairpin or not is_port,
+            "isolated off": not link.is_isolated,
+        }
+        restored = [f"{name} {setting}" for setting, is_right in checks.items() if not is_right]
+        if restored:
+            resize = rtnetlink.set_link(name, mtu=max(link.mtu, ETHERNET_MTU))
+            requests = [resize, *_as_port(name, bridge), rtnetlink.port_isolated(name, is_isolated=False)]
+            self._door.ask(requests, accept=GONE)
+        return restored
+
+    def cut_inner_end(self, namespace: Path) -> None:
+        """Delete a container's end of its veth pair, which is still there if the host end was renamed or moved."""
+        with namespaces.visit(namespace, Door) as door:
+            ends = [link.name for link in door.links() if link.ifindex == _INSIDE_INDEX and link.kind == "veth"]
+            door.ask(list(map(rtnetlink.del_link, ends)), accept=GONE)
 
     def put_into_bridge(self, names: Iterable[str]) -> None:
         """Make ports of those of these links that there are."""
@@ -82,24 +163,18 @@ class Links:
         Once this returns packets pass: one that is lost is sent again only a second later. May be repeated.
         """
         bridge = socket.if_nametoindex(BRIDGE)
+        state = container_link_state(address, prefix_length, gateway, joining)
         inside = [
             rtnetlink.new_veth(
                 joining.link,
-                joining.hardware_address or hardware_address_of(address),
+                state.hardware_address,
                 index=_INSIDE_INDEX,
                 peer=name,
                 peer_namespace=self._namespace,
             ),
             rtnetlink.link_up(LOOPBACK_INDEX),
-            rtnetlink.new_address(_INSIDE_INDEX, address, prefix_length),
-            rtnetlink.default_route(gateway),
+            *setup_requests(state, _INSIDE_INDEX, add_route=rtnetlink.new_route),
         ]
-        if joining.has_ipv6:
-            inside += [
-                rtnetlink.new_address(_INSIDE_INDEX, address6_of(address), SUBNET6.prefixlen),
-                rtnetlink.new_route(rtnetlink.Route("::", 0, link=_INSIDE_INDEX, gateway=GATEWAY6)),
-            ]
-
         with namespaces.furnish_here(namespace, Door) as door:
             door.ask(inside, accept=EXISTS)
             self._door.ask(_as_port(name, bridge))
@@ -113,10 +188,41 @@ class Links:
         self._door.ask([rtnetlink.del_link(name)], accept=GONE)
 
 
+def container_link_state(address: str, prefix_length: int, gateway: str, joining: Joining) -> LinkState:
+    """Return the desired state of a container's link to the bridge."""
+    addresses = [(address, prefix_length)]
+    routes = [_subnet_route(address, prefix_length), Route("0.0.0.0", 0, gateway=gateway)]
+    if joining.has_ipv6:
+        address6 = address6_of(address)
+        addresses.append((address6, SUBNET6.prefixlen))
+        routes += [
+            prefix_route(str(SUBNET6.network_address), SUBNET6.prefixlen, address6),
+            Route("::", 0, gateway=GATEWAY6),
+        ]
+    hardware_address = joining.hardware_address or hardware_address_of(address)
+    return LinkState(ETHERNET_MTU, hardware_address, tuple(addresses), routes=tuple(routes))
+
+
 def make_alone(namespace: Path) -> None:
     """Make a namespace that has its loopback and no other link; may be repeated."""
     with namespaces.furnish_here(namespace, Door) as door:
         door.ask([rtnetlink.link_up(LOOPBACK_INDEX)])
+
+
+def _subnet_route(address: str, prefix_length: int) -> Route:
+    network = IPv4Network((address, prefix_length), strict=False).network_address
+    return prefix_route(str(network), prefix_length, address)
+
+
+def _set_ipv4_sysctls() -> list[str]:
+    # route_localnet lets the machine itself reach published ports at 127.0.0.1.
+    return routing_switches.forward_ipv4() + routing_switches.set_of_link(
+        "ipv4", BRIDGE, forwarding=1, route_localnet=1
+    )
+
+
+def _set_ipv6_sysctls() -> list[str]:
+    return routing_switches.forward_ipv6() + routing_switches.set_of_link("ipv6", BRIDGE, accept_ra=0, disable_ipv6=0)
 
 
 def _as_port(name: str, bridge: int) -> list[Request]:

@@ -5,25 +5,31 @@ them from one thread. Which task has which address is not decided here.
 """
 
 from collections.abc import Collection, Mapping
+from functools import partial
 from ipaddress import IPv4Network
 from pathlib import Path
 from typing import NamedTuple
 
 from pyswarm.proto.model.networks import DataPath
 from pyswarm.worker.network.firewall.firewall import Firewall, FirewallSettings
+from pyswarm.worker.network.looking import log_restored, run_all
 from pyswarm.worker.network.machine import fence, listeners, routing_switches
 from pyswarm.worker.network.machine.bridge import Bridge
 from pyswarm.worker.network.machine.bridge_rules import BridgeRules
 from pyswarm.worker.network.machine.fence import Fenced
 from pyswarm.worker.network.machine.joining import Joining
-from pyswarm.worker.network.machine.plan import IPV4, host_link
-from pyswarm.worker.network.machine.ports import Opened, Port, Ports, opened
+from pyswarm.worker.network.machine.plan import FAMILIES, IPV4, host_link
+from pyswarm.worker.network.machine.ports import Opened, Port, Ports, opened, table_of
 from pyswarm.worker.network.machine.tracked import Tracked
 from pyswarm.worker.network.mesh.mesh import Mesh
-from pyswarm.worker.network.nft import PacketFilter
+from pyswarm.worker.network.mesh.rules import TABLES as MESH_TABLES
+from pyswarm.worker.network.nft_monitor import MonitoredPacketFilter
+from pyswarm.worker.network.own.entrance_rules import TABLES as ENTRANCE_TABLES
+from pyswarm.worker.network.own.entrance_rules import Entrances
 from pyswarm.worker.network.own.entrances import OwnEntrances
 
 _NONE: Opened = frozenset()
+_BRIDGE_TABLES = (*map(table_of, FAMILIES), *fence.TABLES)
 
 
 class Settings(NamedTuple):
@@ -57,7 +63,7 @@ class MachineSide:
     """In the namespace of the thread that makes it."""
 
     def __init__(self, settings: Settings) -> None:
-        self._filter = PacketFilter()
+        self._filter = MonitoredPacketFilter()
         run = settings.namespaces_directory.parent
         self._firewall = Firewall(self._filter, settings.firewall, run=run, mark=settings.mark)
         self.bridge = Bridge(settings.namespaces_directory, settings.subnet)
@@ -73,6 +79,8 @@ class MachineSide:
         )
         self.entrances = OwnEntrances(self._filter, self._tracked, self._firewall)
         self._opened: dict[str, Opened] = {}
+        self._entrances: dict[str, Entrances] = {}
+        self._data_address = settings.data_path.address
         self._once_opened: dict[str, Opened] = {}
         """Connections to a task outlast its ports."""
         self._looked_at = 0
@@ -91,7 +99,19 @@ class MachineSide:
         fenced = {task_id: each for task_id, member in members.items() if (each := member.fenced(task_id))}
         self._rules.start(_NONE.union(*self._opened.values()), fenced, has_ipv6=has_ipv6)
         self.bridge.mend()
+        for task_id, member in members.items():
+            self.bridge.adopt(task_id, member.address, member.joining)
         self._mend(self._rules.open_ports.counts())
+
+    def start_entrances(self, entrances: Mapping[str, Entrances]) -> None:
+        """Replace the published ports and gateways of all standalone containers."""
+        for container_id, each in entrances.items():
+            self._remember_entrances(container_id, each)
+        self.entrances.start(entrances)
+
+    def put_entrances(self, container_id: str, entrances: Entrances) -> None:
+        self._remember_entrances(container_id, entrances)
+        self.entrances.put(container_id, entrances)
 
     def attach(self, task_id: str, member: Member, *, is_another: bool) -> None:
         """Wire a task, behind its fence from the first packet on. `is_another`: it may be wired in another way now."""
@@ -139,19 +159,44 @@ class MachineSide:
             self._rules.write_anew()
 
     def look(self) -> None:
-        """Restore what others have removed: who loads a firewall's own rules anew may remove all others."""
+        """Restore what others have removed or changed. A step that fails holds no other back."""
+        gateways = {gateway for each in self._entrances.values() for gateway in each.gateways}
+        run_all(
+            self._restore_firewall_and_bridge,
+            partial(self.bridge.restore_network_gateways, gateways),
+            self._rewrite_changed_tables,
+            self._restore_rules,
+            partial(self.bridge.restore_uplink_forwarding, self._data_address),
+            self.bridge.veths.restore,
+            self.bridge.sweep,
+            self._filter.spare,
+        )
+
+    def _restore_firewall_and_bridge(self) -> None:
         self._firewall.converge(self.bridge.subnets)  # first: it has to see whether forwarding is disabled
         self.bridge.mend()
         self._firewall.converge(self.bridge.subnets)  # a new bridge needs its tc filter
+
+    def _rewrite_changed_tables(self) -> None:
+        """If a rewrite fails, the table's owner retries it in `_restore_rules`."""
+        changes = self._filter.take_foreign_changes()
+        if changes.may_affect(MESH_TABLES):
+            self.mesh.invalidate()
+        steps = []
+        if changes.may_affect(_BRIDGE_TABLES):
+            steps += [self._rules.write_anew, lambda: self._mend(self._rules.open_ports.counts())]
+        if changes.may_affect(ENTRANCE_TABLES):
+            steps.append(partial(self.entrances.start, self._entrances))
+        run_all(*steps)
+        log_restored(changes.describe((*_BRIDGE_TABLES, *ENTRANCE_TABLES, *MESH_TABLES)))
+
+    def _restore_rules(self) -> None:
         generation = self._filter.generation()
         have_rules_changed = generation != self._looked_at
         if self._rules.look(have_rules_changed=have_rules_changed):
             self._mend(self._rules.open_ports.counts())
-        self.mesh.look(have_rules_changed=have_rules_changed)
-        self.entrances.look(have_rules_changed=have_rules_changed)
+        run_all(*(partial(part.look, have_rules_changed=have_rules_changed) for part in (self.mesh, self.entrances)))
         self._looked_at = generation
-        self.bridge.sweep()
-        self._filter.spare()
 
     def remove_everything(self) -> None:
         self.mesh.remove_everything()
@@ -163,6 +208,12 @@ class MachineSide:
     def close(self) -> None:
         for door in (self.mesh, self._tracked, self.bridge, self._firewall, self._filter):
             door.close()
+
+    def _remember_entrances(self, container_id: str, entrances: Entrances) -> None:
+        self._entrances[container_id] = entrances
+        if entrances == Entrances():
+            del self._entrances[container_id]
+        self.bridge.veths.set_network_gateways(container_id, [address for address, _ in entrances.gateways])
 
     def _subnets(self) -> frozenset[IPv4Network]:
         return self.bridge.subnets

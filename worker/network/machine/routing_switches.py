@@ -3,6 +3,7 @@
 Nothing is switched back: others may have come to rely on it.
 """
 
+from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
 
@@ -18,19 +19,41 @@ def has_ipv6() -> bool:
     return (_ROOT / "ipv6/conf").is_dir()
 
 
-def set_of_link(version: str, link: str, **values: int) -> None:
-    """Set switches of one link; `version` is "ipv4" or "ipv6"."""
-    for name, value in values.items():
-        file = _ROOT / version / "conf" / link / name
-        if file.read_text().strip() != str(value):
-            file.write_text(str(value))
+def set_sysctls(values: Mapping[str, int]) -> list[str]:
+    """Write those that differ, and return them as `sysctl` prints them. Keys are paths below `/proc/sys/net`.
+
+    Raises FailedPrecondition for one that cannot be written, and FileNotFoundError for one that does not exist.
+    """
+    changed = []
+    for key, value in values.items():
+        path = f"{_ROOT}/{key}"
+        with open(path, "rb", buffering=0) as file:
+            if int(file.read()) == value:
+                continue
+        setting = f"net.{key.replace('/', '.')}={value}"
+        try:
+            Path(path).write_text(str(value))
+        except FileNotFoundError:
+            raise
+        except OSError as error:
+            raise FailedPrecondition(
+                f"failed to set sysctl {setting}: {error.strerror}",
+                remedy=f"Run `sysctl -w {setting}` on the node, and let pyswarmd write to /proc/sys/net.",
+            ) from error
+        changed.append(setting)
+    return changed
 
 
-def forward_ipv4() -> None:
-    (_ROOT / "ipv4/ip_forward").write_text("1")
+def set_of_link(version: str, link: str, **values: int) -> list[str]:
+    """Set switches of one link, and return those that differed; `version` is "ipv4" or "ipv6"."""
+    return set_sysctls({f"{version}/conf/{link}/{name}": value for name, value in values.items()})
 
 
-def forward_ipv6() -> None:
+def forward_ipv4() -> list[str]:
+    return set_sysctls({"ipv4/ip_forward": 1})
+
+
+def forward_ipv6() -> list[str]:
     """Have the kernel forward IPv6, and go on listening to routers on the links where it does now.
 
     A machine that forwards takes itself for a router: it would drop the default route that it was advertised.
@@ -42,10 +65,10 @@ def forward_ipv6() -> None:
         )
     links = _ROOT / "ipv6/conf"
     if (links / "all/forwarding").read_text().strip() != "0":
-        return
+        return []
     for link in links.iterdir():
         with suppress(FileNotFoundError):  # the link has gone since
             is_host = (link / "forwarding").read_text().strip() == "0"
             if is_host and link.name != "all" and (link / "accept_ra").read_text().strip() == _AS_HOST:
                 (link / "accept_ra").write_text(_AS_ROUTER_TOO)
-    (links / "all/forwarding").write_text("1")
+    return set_sysctls({"ipv6/conf/all/forwarding": 1})

@@ -11,7 +11,8 @@ from typing import NamedTuple
 
 from pyswarm.proto.model.network_views import Peer
 from pyswarm.worker.network import rtnetlink
-from pyswarm.worker.network.data_path import MESH_VNI, stand_in
+from pyswarm.worker.network.data_path import MESH_VNI, stand_in, tunnel_hardware_address
+from pyswarm.worker.network.link_state import LinkState, describe_route, find_repairs
 from pyswarm.worker.network.machine import routing_switches
 from pyswarm.worker.network.machine.ipam import SUBNET6
 from pyswarm.worker.network.machine.plan import IPV4, IPV6, MESH, Family
@@ -56,7 +57,7 @@ class Device:
 
     def converge(self, shape: Shape, peers: Collection[Peer]) -> None:
         """Have all be there, whatever was before. Raises FailedPrecondition when there can be no tunnel."""
-        self._tunnel.converge(shape.end, [Peer(_NOBODY, address=shape.end.address), *peers])
+        self._tunnel.converge(shape.end, _with_gateway(shape, peers))
         self.furnish(shape)
 
     def follow(self, turns: Iterable[Turn[Peer]]) -> None:
@@ -66,29 +67,44 @@ class Device:
         """Whether there is a device, be it a predecessor's."""
         return self._door.link(MESH) is not None
 
-    def is_whole(self, shape: Shape) -> bool:
-        """Whether the device is as `converge` left it. One that was down for a moment has lost its routes."""
+    def differences(self, shape: Shape, peers: Collection[Peer]) -> list[str]:
+        """Describe what `converge` would have to restore, apart from sysctls."""
         link = self._door.link(MESH)
-        if link is None or (link.ifindex, link.is_up, link.mtu) != (self._tunnel.index, True, shape.end.mtu):
-            return False
-        leading = {route.destination for route in self._door.routes(ROUTING_TABLE) if route.link == link.ifindex}
-        return len(leading) == len(shape.families)
+        if link is None or (link.ifindex, link.mtu) != (self._tunnel.index, shape.end.mtu):
+            return [f"link {MESH}"]
+        state = LinkState(
+            hardware_address=tunnel_hardware_address(shape.end.number),
+            addresses=tuple(_own_address(family, shape) for family in shape.families),
+        )
+        routes = {*self._door.routes(ROUTING_TABLE), *self._door.routes(link=link.ifindex)}
+        wanted = (route for family in shape.families for route in self._routes(family, shape))
+        return [
+            *find_repairs(self._door, link, state),
+            *self._tunnel.differing_entries(_with_gateway(shape, peers)),
+            *(f"{MESH} {describe_route(route)}" for route in wanted if route not in routes),
+            *(f"routing rule {rule.priority}" for rule in _rules(shape) if rule not in self._door.rules(rule.family)),
+        ]
+
+    def set_sysctls(self, shape: Shape) -> list[str]:
+        """Return those that differed."""
+        # Loose, which wins over a strict `all`; and a client counts as reachable by the table for its answers, so the
+        # machine needs no route of its own to it. Clients may be on this machine, and at 127.0.0.1.
+        changed = routing_switches.set_of_link(
+            "ipv4", MESH, forwarding=1, rp_filter=_LOOSE, src_valid_mark=1, accept_local=1, route_localnet=1
+        )
+        if shape.end.has_ipv6:
+            changed += routing_switches.forward_ipv6()
+        if routing_switches.has_ipv6():
+            changed += routing_switches.set_of_link("ipv6", MESH, accept_ra=0, disable_ipv6=int(not shape.end.has_ipv6))
+        return changed
 
     def furnish(self, shape: Shape) -> None:
         """Give the device its switches, addresses, routes and rule, as far as it lacks them."""
-        # Loose, which wins over a strict `all`; and a client counts as reachable by the table for its answers, so the
-        # machine needs no route of its own to it. Clients may be on this machine, and at 127.0.0.1.
-        routing_switches.set_of_link("ipv4", MESH, rp_filter=_LOOSE, src_valid_mark=1, accept_local=1, route_localnet=1)
-        if shape.end.has_ipv6:
-            routing_switches.forward_ipv6()
-        if routing_switches.has_ipv6():
-            routing_switches.set_of_link("ipv6", MESH, accept_ra=0, disable_ipv6=int(not shape.end.has_ipv6))
+        self.set_sysctls(shape)
         wanted = [route for family in shape.families for route in self._routes(family, shape)]
         self._door.ask([self._address(family, shape) for family in shape.families], accept=EXISTS)
-        self._door.ask([rtnetlink.new_route(route) for route in wanted], accept=EXISTS)
-        rules = [
-            Rule(_SOCKET_FAMILIES[f], RULE_PRIORITY, ROUTING_TABLE, shape.mark, shape.mark) for f in shape.families
-        ]
+        self._door.ask([rtnetlink.put_route(route) for route in wanted])
+        rules = _rules(shape)
         self._door.ask([rtnetlink.new_rule(rule) for rule in rules], accept=EXISTS)
         self._take_away_but(wanted, rules)
 
@@ -101,9 +117,8 @@ class Device:
         self._door.close()
 
     def _address(self, family: Family, shape: Shape) -> rtnetlink.Request:
-        address, is_ipv4 = own_address(family, shape.end.number), family == IPV4
-        length = 32 if is_ipv4 else 128
-        return rtnetlink.new_address(self._tunnel.index, address, length, has_route=False, is_of_link=is_ipv4)
+        address, length = _own_address(family, shape)
+        return rtnetlink.new_address(self._tunnel.index, address, length, has_route=False, is_of_link=family == IPV4)
 
     def _routes(self, family: Family, shape: Shape) -> list[Route]:
         is_ipv4 = family == IPV4
@@ -124,3 +139,15 @@ class Device:
         requests = [rtnetlink.del_rule(rule) for rule in found if rule.table == ROUTING_TABLE and rule not in rules]
         requests += [rtnetlink.del_route(route) for route in self._door.routes(ROUTING_TABLE) if route[:2] not in kept]
         self._door.ask(requests, accept=GONE)
+
+
+def _with_gateway(shape: Shape, peers: Collection[Peer]) -> list[Peer]:
+    return [Peer(_NOBODY, address=shape.end.address), *peers]
+
+
+def _own_address(family: Family, shape: Shape) -> tuple[str, int]:
+    return own_address(family, shape.end.number), 32 if family == IPV4 else 128
+
+
+def _rules(shape: Shape) -> list[Rule]:
+    return [Rule(_SOCKET_FAMILIES[f], RULE_PRIORITY, ROUTING_TABLE, shape.mark, shape.mark) for f in shape.families]

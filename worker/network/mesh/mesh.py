@@ -12,6 +12,7 @@ from pyswarm.proto.errors import SwarmError
 from pyswarm.proto.log import get_logger
 from pyswarm.proto.model.networks import DataPath, NetworkTrouble
 from pyswarm.worker.network import dumps, scripts
+from pyswarm.worker.network.looking import log_restored
 from pyswarm.worker.network.machine import listeners, routing_switches
 from pyswarm.worker.network.machine.forwarding import OtherFirewalls
 from pyswarm.worker.network.machine.plan import IPV6, MESH
@@ -116,6 +117,10 @@ class Mesh:
         except (SwarmError, OSError) as error:
             log.warning("the routing mesh cannot heed which nodes answer now", reason=str(error))
 
+    def invalidate(self) -> None:
+        """Make the next call compare everything and rewrite the tables."""
+        self._is_in_doubt = True
+
     def look(self, *, have_rules_changed: bool) -> None:
         """Restore what others have broken, see which ports processes have, and end when the last connection has."""
         if self._views is None:
@@ -179,10 +184,14 @@ class Mesh:
         picture, shape = self._in_force
         if not (views.mesh.shares or self._handed.are_open()) or shape.subnets != self._subnets():
             return False
-        if not self._device.is_whole(shape) or (have_rules_changed and not self._written.holds()):
-            log.warning("somebody has removed a part of the routing mesh: it is set up again")
-            return False
-        self._device.furnish(shape)
+        differences = self._device.differences(shape, list(picture.peers.values()))
+        if have_rules_changed and not self._written.holds():
+            differences.append("nftables rules of the routing mesh")
+        if differences:
+            self.converge(views)
+            log_restored(differences)
+            return True
+        log_restored(self._device.set_sysctls(shape))
         if have_rules_changed:
             self._others.let_through(shape.families)
         turned = picture.leave_out(listeners.listened_on())

@@ -32,6 +32,9 @@ T = TypeVar("T")
 LOOK_SECONDS = 2.0
 """How often to see whether anybody has changed the namespace."""
 
+DETAILS_SECONDS = 4.0
+"""How often to check the containers' ends of links and the settings of tunnels."""
+
 FORGET_APART_SECONDS = 0.2
 """The least time between two walks through the table of connections, however many endpoints go."""
 
@@ -101,12 +104,20 @@ class Overlay:
         async with asyncio.TaskGroup() as group:
             repairing = keep_looking(self.repair, seconds=LOOK_SECONDS, at="the overlay", failures=self.failures)
             group.create_task(repairing, name="repair-overlay")
+            details = keep_looking(
+                self.repair_details, seconds=DETAILS_SECONDS, at="the overlay's links", failures=self.failures
+            )
+            group.create_task(details, name="repair-overlay-details")
             forgetting = keep_looking(self._forget_next, seconds=FORGET_APART_SECONDS, at="the overlay's conversations")
             group.create_task(forgetting, name="forget-conversations")
 
     async def repair(self) -> None:
         """Put back now what somebody else has removed or changed."""
         await self._with_router(lambda router: router.repair(self._views))
+
+    async def repair_details(self) -> None:
+        """Restore the containers' ends of links and the settings of tunnels now."""
+        await self._with_router(lambda router: router.repair_details(self._views))
 
     async def remove_everything(self) -> None:
         """Remove the namespace and all that is in it, containers' links too."""

@@ -12,6 +12,7 @@ import string
 from pyswarm.proto.codec.name_servers import OWN_RESOLVER
 from pyswarm.proto.model.network_views import NetworkSettings
 from pyswarm.worker.network import rtnetlink
+from pyswarm.worker.network.link_state import LinkState, setup_requests
 from pyswarm.worker.network.machine.plan import hardware_address_of
 from pyswarm.worker.network.overlay.layout import host_length, subnets_of, with_twin
 from pyswarm.worker.network.rtnetlink import LOCAL_TABLE, Neighbour, Request, Route
@@ -23,24 +24,30 @@ _LOCAL_METRIC = 2000
 
 
 def inner_requests(address: str, network: NetworkSettings, link: str, index: int) -> list[Request]:
-    """Return what gives a container its addresses on a link, and the way to its subnets and to the name server."""
-    requests = []
+    """Return the requests that set up the container's end."""
+    requests = setup_requests(inner_state(address, network, link), index, add_route=rtnetlink.put_route)
+    return [rtnetlink.route_loopback_addresses(index), *requests]
+
+
+def inner_state(address: str, network: NetworkSettings, link: str) -> LinkState:
+    """Return a container's addresses on a link, and the way to its subnets and to the name server."""
+    addresses, neighbours, routes = [], [], []
     for own, subnet, gateway in zip(
         with_twin(address, network), subnets_of(network), (network.gateway, _GATEWAY6), strict=False
     ):
         first, _, length = subnet.partition("/")
-        requests += [
-            rtnetlink.new_address(index, own, int(length), has_route=False),
-            rtnetlink.put_neighbour(Neighbour(index, gateway, hardware_address_of(network.gateway))),
-            rtnetlink.put_route(Route(first, int(length), index, gateway, is_on_link=":" not in own)),
-        ]
+        addresses.append((own, int(length)))
+        neighbours.append(Neighbour(0, gateway, hardware_address_of(network.gateway)))
+        routes.append(Route(first, int(length), 0, gateway, is_on_link=":" not in own))
     # Questions leave by the link with the lowest number, also once the first one has been taken away.
     metric = int(link[len(link.rstrip(string.digits)) :] or 0)
     # In the table that is looked at first, which has all other addresses of the loopback.
     names = Route(
-        OWN_RESOLVER, 32, index, network.gateway, is_on_link=True, source=address, table=LOCAL_TABLE, metric=metric
+        OWN_RESOLVER, 32, 0, network.gateway, is_on_link=True, source=address, table=LOCAL_TABLE, metric=metric
     )
-    return [*requests, rtnetlink.route_loopback_addresses(index), rtnetlink.put_route(names)]
+    return LinkState(
+        addresses=tuple(addresses), has_prefix_routes=False, neighbours=tuple(neighbours), routes=(*routes, names)
+    )
 
 
 def outer_neighbours(address: str, network: NetworkSettings, index: int, hardware_address: str) -> list[Neighbour]:

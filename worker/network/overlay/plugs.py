@@ -17,6 +17,7 @@ from pyswarm.proto.log import get_logger
 from pyswarm.proto.model.network_views import NetworkSettings
 from pyswarm.proto.model.networks import DataPath
 from pyswarm.worker.network import namespaces, rtnetlink
+from pyswarm.worker.network.container_ends import ContainerEnd, ContainerEnds
 from pyswarm.worker.network.machine.plan import hardware_address_of
 from pyswarm.worker.network.overlay import plug_ends
 from pyswarm.worker.network.overlay.layout import PLUG_PREFIX, link_mtu, plug_name
@@ -52,6 +53,8 @@ class Plugs:
         self._data_path = data_path
         self._by_address: dict[str, Plug] = {}
         self._by_container: dict[str, dict[str, Plug]] = {}
+        self._container_ends = space.namespace.run(lambda: ContainerEnds(space.door))
+        self._by_outer_name: dict[str, Plug] = {}
         for link in self._outer_links().values():
             if (plug := _plug_of(link)) is not None:
                 self._remember(plug)
@@ -119,9 +122,28 @@ class Plugs:
             link = self._mended(plug, network, links.get(plug_name(plug.address)))
             if link is not None and network is not None:
                 wanted = plug_ends.outer_neighbours(plug.address, network, link.ifindex, plug.hardware_address)
-                door.ask([rtnetlink.put_neighbour(each) for each in wanted if each not in neighbours], accept=GONE)
+                missing = [each for each in wanted if each not in neighbours]
+                self._space.set_link_sysctls(link.name, has_ipv6=bool(network.subnet6), rp_filter=1)
+                door.ask(list(map(rtnetlink.put_neighbour, missing)), accept=GONE)
+                self._space.changes += [f"{link.name} neighbour {each.address}" for each in missing]
                 routes += plug_ends.outer_routes(plug.address, network, link.ifindex)
         return routes
+
+    def restore_container_ends(self, settings_of: Callable[[str], NetworkSettings | None]) -> None:
+        """`settings_of` looks up a network by its id."""
+
+        def desired(outer_name: str) -> ContainerEnd | None:
+            plug = self._by_outer_name[outer_name]
+            if (network := settings_of(plug.network_id)) is None or not plug.namespace:
+                return None
+            state = plug_ends.inner_state(plug.address, network, plug.link)
+            state = state._replace(minimum_mtu=self._mtu(network), hardware_address=plug.hardware_address)
+            return ContainerEnd(plug.container_id, Path(plug.namespace), plug.link, state)
+
+        self._container_ends.restore(desired)
+
+    def close(self) -> None:
+        self._container_ends.close()
 
     def _mended(self, plug: Plug, network: NetworkSettings | None, link: Link | None) -> Link | None:
         if link is not None and network is None:
@@ -130,13 +152,14 @@ class Plugs:
             mtu = max(link.mtu, self._mtu(network))
             if not link.is_up or link.mtu != mtu:
                 self._space.door.ask([rtnetlink.set_link(link.name, up=True, mtu=mtu)], accept=GONE)
+                self._space.changes.append(f"link {link.name}")
             return link
         self._cut(plug.address)
         if network is None or not plug.namespace or not namespaces.is_pinned(Path(plug.namespace)):
             return None
-        log.warning("a container's link was removed or changed: it is made again", container=plug.container_id)
         try:
             self.plug(plug, network)
+            self._space.changes.append(f"veth {plug_name(plug.address)} of container {plug.container_id}")
         except (SwarmError, OSError) as error:  # what one container does to its links keeps no other waiting
             log.warning("a container's link cannot be made again", container=plug.container_id, reason=str(error))
         return self._space.door.link(plug_name(plug.address))
@@ -178,6 +201,9 @@ class Plugs:
 
     def _remember(self, plug: Plug) -> None:
         self._by_address[plug.address] = plug
+        name = plug_name(plug.address)
+        self._by_outer_name[name] = plug
+        self._container_ends.add(name)
         self._by_container.setdefault(plug.container_id, {})[plug.network_id] = plug
 
     def _cut(self, address: str) -> None:
@@ -186,6 +212,9 @@ class Plugs:
 
     def _forget(self, address: str) -> None:
         if (plug := self._by_address.pop(address, None)) is not None:
+            name = plug_name(address)
+            del self._by_outer_name[name]
+            self._container_ends.discard(name)
             others = self._by_container[plug.container_id]
             del others[plug.network_id]
             if not others:
@@ -210,7 +239,11 @@ def _plug_of(link: Link) -> Plug | None:
 
 
 def _is_whole(link: Link, plug: Plug, network: NetworkSettings) -> bool:
-    return link.alias == _alias_of(plug) and link.hardware_address == hardware_address_of(network.gateway)
+    return (link.alias, link.hardware_address, link.master) == (
+        _alias_of(plug),
+        hardware_address_of(network.gateway),
+        0,
+    )
 
 
 def _await(passes: Callable[[], bool], plug: Plug) -> None:

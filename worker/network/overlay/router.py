@@ -13,8 +13,11 @@ from pyswarm.proto.log import get_logger
 from pyswarm.proto.model.network_views import NetworkSettings
 from pyswarm.proto.model.networks import DataPath
 from pyswarm.worker.network import namespaces, rtnetlink
+from pyswarm.worker.network.link_state import describe_route
+from pyswarm.worker.network.looking import log_restored
 from pyswarm.worker.network.overlay.layout import ENCRYPTING_DEVICE
 from pyswarm.worker.network.overlay.plugs import Plug, Plugs
+from pyswarm.worker.network.overlay.rules import TABLE
 from pyswarm.worker.network.overlay.space import Space
 from pyswarm.worker.network.overlay.tables import Tables
 from pyswarm.worker.network.overlay.way import Encrypting, ways
@@ -23,8 +26,11 @@ from pyswarm.worker.network.views import Changes, Views
 
 log = get_logger(__name__)
 
-COMPARE_SECONDS = 300.0
+COMPARE_SECONDS = 10.0
 """The kernel does not say who has changed a link. What others did while we were at work is found this much later."""
+
+_COMPARE_SHARE = 0.01
+"""With very many routes that comparison waits longer, so that it takes at most this share of the time."""
 
 
 class Router:
@@ -36,7 +42,7 @@ class Router:
             self.space = stack.enter_context(closing(Space(path)))
             self._tables = stack.enter_context(closing(Tables(self.space)))
             self._watch = stack.enter_context(closing(self.space.namespace.run(Watch)))
-            self._plugs = Plugs(self.space, data_path)
+            self._plugs = stack.enter_context(closing(Plugs(self.space, data_path)))
             self._ways = ways(self.space, data_path, machine, encrypting)
             self._opened = stack.pop_all()
         self._is_in_step = False
@@ -45,6 +51,7 @@ class Router:
         self._was_touched = False
         """Whether somebody else has changed links or routes."""
         self._compare_at: float | None = None
+        self._compare_after_seconds = COMPARE_SECONDS
 
     def converge(self, views: Views) -> None:
         """Compare everything with the views and do what differs. A tunnel that fails keeps nothing else back."""
@@ -85,13 +92,27 @@ class Router:
         self._tables.spare()
         if not self._is_in_step:
             return  # who was told of the failure compares again
-        if self._tables.may_differ():
-            self._tables.converge(views)
+        if self._tables.may_differ() and self._tables.converge(views):
+            log_restored([f"nftables table {TABLE}"], namespace="overlay")
+        self.space.changes.clear()
+        self.space.changes += self.space.restore_sysctls()
         is_due = self._compare_at is not None and time.monotonic() >= self._compare_at
         if self._watch.causes() or self._was_touched or is_due or not namespaces.is_pinned(self.space.path):
+            started = time.thread_time()
             with self._at_work():
                 self._converge_links(views)
             self._compare_at = None
+            self._compare_after_seconds = max(COMPARE_SECONDS, (time.thread_time() - started) / _COMPARE_SHARE)
+        log_restored(self.space.changes, namespace="overlay")
+
+    def repair_details(self, views: Views) -> None:
+        """Restore the containers' ends of links, and the tunnels' settings whose changes are not announced."""
+        self._plugs.restore_container_ends(lambda id: view.settings if (view := views.networks.get(id)) else None)
+        if self._is_in_step and namespaces.is_pinned(self.space.path):
+            self.space.changes.clear()
+            for way in self._ways:
+                way.restore_unannounced()
+            log_restored(self.space.changes, namespace="overlay")
 
     def plug(self, plug: Plug, network: NetworkSettings) -> None:
         if not self._keeps_apart:
@@ -148,6 +169,7 @@ class Router:
         door.ask([rtnetlink.put_route(route) for route in come], accept=GONE)
         gone = [route for route in had.difference(wanted) if _destination(route) not in replaced]
         door.ask([rtnetlink.del_route(route) for route in gone], accept=GONE)
+        self.space.changes += [*map(describe_route, come), *(f"no {describe_route(route)}" for route in gone)]
 
     @contextmanager
     def _at_work(self) -> Iterator[None]:
@@ -159,7 +181,7 @@ class Router:
             causes = self._watch.causes()
             self._was_touched |= bool(causes - {0, self.space.door.port})
             if causes and self._compare_at is None:
-                self._compare_at = time.monotonic() + COMPARE_SECONDS
+                self._compare_at = time.monotonic() + self._compare_after_seconds
 
 
 def _destination(route: Route) -> tuple[str, int, int]:

@@ -3,14 +3,29 @@
 Methods block, and are called by one thread, which is in the machine's namespace.
 """
 
+import errno
+import socket
 from collections.abc import Iterable, Mapping
+from contextlib import suppress
 from pathlib import Path
 
 from pyswarm.proto.log import get_logger
 from pyswarm.proto.model.network_views import NetworkSettings
 from pyswarm.worker.network import namespaces, rtnetlink
+from pyswarm.worker.network.link_state import LinkState, restore_link
+from pyswarm.worker.network.machine.routing_switches import set_sysctls
 from pyswarm.worker.network.overlay.layout import VOID, host_length, with_twin
-from pyswarm.worker.network.rtnetlink import EXISTS, GONE, LOOPBACK_INDEX, Door, Retired, Route
+from pyswarm.worker.network.rtnetlink import (
+    EXISTS,
+    GONE,
+    LOCAL_TABLE,
+    LOOPBACK_INDEX,
+    MAIN_TABLE,
+    Door,
+    Retired,
+    Route,
+    Rule,
+)
 
 log = get_logger(__name__)
 
@@ -18,6 +33,7 @@ _SETTINGS = Path("/proc/sys/net")
 
 _OF_IPV4 = {
     "ipv4/ip_forward": 1,
+    "ipv4/conf/default/forwarding": 1,
     # A link is held to the greater of its own value and that of all, which begins as the machine's.
     "ipv4/conf/all/rp_filter": 0,
     "ipv4/conf/default/rp_filter": 1,
@@ -35,6 +51,7 @@ _OF_IPV4 = {
 }
 _OF_IPV6 = {
     "ipv6/conf/all/disable_ipv6": 0,
+    "ipv6/conf/default/disable_ipv6": 0,
     "ipv6/conf/all/forwarding": 1,
     # Links get no address of their own, so they send neither questions nor redirects.
     "ipv6/conf/default/addr_gen_mode": 1,
@@ -52,6 +69,9 @@ _OF_TRACKING = {
 TRACKED_LEAST = 262_144
 """Connections that the machine is to have room for."""
 
+_DEFAULT_RULES = {0: LOCAL_TABLE, 32766: MAIN_TABLE}
+"""The table of each routing rule that a new namespace has, by priority."""
+
 _VOID_ADDRESS = "02:50:ff:ff:ff:ff"
 _VOID_MTU = 65_535
 """A packet that is too large for a link never comes to the rule that refuses it."""
@@ -66,22 +86,41 @@ class Space:
         self.retired = Retired(self.door)
         self.namespace = namespaces.Held(path)
         self.has_ipv6 = self.namespace.run((_SETTINGS / "ipv6").exists)
+        self.changes: list[str] = []
+        """What the current comparison of links and routes has changed, for the log."""
 
     def converge(self, networks: Iterable[NetworkSettings]) -> list[Route]:
         """Set up all of it but routes, and return those that it needs. Rules come first: they bring the tracking."""
         if not namespaces.is_pinned(self.path):
             self.namespace.pin(self.path)
-        self._set(_OF_IPV4 | _OF_TRACKING | (_OF_IPV6 if self.has_ipv6 else {}))
-        _make_room_for_connections()
-        self.door.ask([rtnetlink.link_up(LOOPBACK_INDEX), rtnetlink.new_bridge(VOID, _VOID_ADDRESS)], accept=EXISTS)
+            self.changes.append(f"bind mount {self.path}")
+        self.changes += self.restore_sysctls()
+        # The name server listens on 127.0.0.11.
+        self.changes += restore_link(self.door, "lo", LinkState(addresses=(("127.0.0.1", 8),)))
+        self._restore_routing_rules()
+        self.door.ask([rtnetlink.new_bridge(VOID, _VOID_ADDRESS)], accept=EXISTS)
         void = self.door.existing_link(VOID)
         if not void.is_up or void.mtu != _VOID_MTU:
             self.door.ask([rtnetlink.set_link(VOID, up=True, mtu=_VOID_MTU)])
+            self.changes.append(f"link {VOID}")
         own = (each for each in self.door.addresses() if each.link == LOOPBACK_INDEX)
         had = {each.address for each in own if each.prefix_length == host_length(each.address)} - {"::1"}
         wanted = {address for network in networks for address in with_twin(network.gateway, network)}
         self._change_addresses(had - wanted, wanted - had)
+        self.changes += [f"lo address {address}" for address in sorted(had ^ wanted) if self.can_have(address)]
+        self._restore_local_routes(address for address in wanted if ":" not in address)
         return [Route(anywhere, 0, void.ifindex) for anywhere in (("0.0.0.0", "::") if self.has_ipv6 else ("0.0.0.0",))]
+
+    def restore_sysctls(self) -> list[str]:
+        """Set those of the whole namespace, and return the ones that differed. The kernel announces few changes."""
+        values = _OF_IPV4 | _OF_TRACKING | (_OF_IPV6 if self.has_ipv6 else {})
+        return self.namespace.run(lambda: set_sysctls(values)) + _make_room_for_connections()
+
+    def set_link_sysctls(self, link: str, *, has_ipv6: bool, **ipv4: int) -> None:
+        """Have a link forward, and set its other IPv4 sysctls. Does nothing for a link that was deleted."""
+        values = {f"ipv4/conf/{link}/{name}": value for name, value in {"forwarding": 1, **ipv4}.items()}
+        with suppress(FileNotFoundError):
+            self._set(values | ({f"ipv6/conf/{link}/disable_ipv6": 0} if has_ipv6 else {}))
 
     def follow(self, gone: Iterable[NetworkSettings], come: Iterable[NetworkSettings]) -> None:
         """Give up the gateways of networks that went, and take those of new ones."""
@@ -94,7 +133,7 @@ class Space:
 
     def trust(self, tunnel: str) -> None:
         """Have a tunnel take packets from any address, also the gateway's, which other nodes' refusals come from."""
-        self._set({f"ipv4/conf/{tunnel}/rp_filter": 0, f"ipv4/conf/{tunnel}/accept_local": 1})
+        self.set_link_sysctls(tunnel, has_ipv6=self.has_ipv6, rp_filter=0, accept_local=1)
 
     def remove(self) -> None:
         """Remove the links first: the namespace itself lives for as long as anybody has a socket in it."""
@@ -116,16 +155,31 @@ class Space:
         ]
         self.door.ask(new, accept=EXISTS)
 
+    def _restore_routing_rules(self) -> None:
+        for family in (socket.AF_INET, socket.AF_INET6) if self.has_ipv6 else (socket.AF_INET,):
+            present = self.door.rules(family)
+            # A kernel without policy routing lists no rules, and has the effect of the default ones.
+            for rule in (Rule(family, priority, table) for priority, table in _DEFAULT_RULES.items()):
+                if rule not in present:
+                    try:
+                        self.door.ask([rtnetlink.new_rule(rule)], accept=EXISTS)
+                    except OSError as error:
+                        if error.errno not in (errno.EOPNOTSUPP, errno.EAFNOSUPPORT):
+                            raise
+                    else:
+                        self.changes.append(f"routing rule {rule.priority}")
+
+    def _restore_local_routes(self, gateways: Iterable[str]) -> None:
+        present = {route[:2] for route in self.door.routes(LOCAL_TABLE, link=LOOPBACK_INDEX)}
+        missing = sorted({("127.0.0.0", 8), *((gateway, 32) for gateway in gateways)} - present)
+        self.door.ask([rtnetlink.put_route(rtnetlink.local_route(*each, LOOPBACK_INDEX)) for each in missing])
+        self.changes += [f"local route {address}/{length}" for address, length in missing]
+
     def _set(self, settings: Mapping[str, int]) -> None:
-        def write() -> None:
-            for name, value in settings.items():
-                if int((_SETTINGS / name).read_text()) != value:
-                    (_SETTINGS / name).write_text(str(value))
-
-        self.namespace.run(write)
+        self.changes += self.namespace.run(lambda: set_sysctls(settings))
 
 
-def _make_room_for_connections() -> None:
+def _make_room_for_connections() -> list[str]:
     limit = _SETTINGS / "netfilter/nf_conntrack_max"
     if 0 < (most := int(limit.read_text())) < TRACKED_LEAST:
         try:
@@ -133,3 +187,6 @@ def _make_room_for_connections() -> None:
         except OSError as error:
             # Only the machine's first namespace may: a node in a container has to do with what there is.
             log.debug("the limit of tracked connections stays as it is", most=most, reason=str(error))
+        else:
+            return [f"net.netfilter.nf_conntrack_max={TRACKED_LEAST}"]
+    return []

@@ -33,9 +33,10 @@ class Tables:
         """The generation that the rules have if nobody else changes them."""
         self._is_whole = False
 
-    def converge(self, views: Views) -> None:
-        """Have chains and elements be as the views ask; what is so already is not touched."""
+    def converge(self, views: Views) -> bool:
+        """Have chains and elements be as the views ask; what is so already is not touched. Return whether any was."""
         self._generation, self._is_whole = self._filter.generation(), False
+        generation_before = self._generation
         try:
             self._fill(views, self._framed())
         except Internal as error:
@@ -43,6 +44,7 @@ class Tables:
             self._load(anew=self._families)
             self._fill(views, {})
         self._is_whole = True
+        return self._generation != generation_before
 
     def follow(self, views: Views, changes: Changes) -> None:
         self._change(*self._balancing.follow(views, changes.networks))

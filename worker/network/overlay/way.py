@@ -27,8 +27,8 @@ class Encrypting(Protocol):
     Methods block, and are called by a thread in the machine's namespace.
     """
 
-    def converge(self, *, namespace: Path, place: OwnPlace, peers: Collection[Peer], mtu: int) -> None:
-        """Have the device be in `namespace`, with its address, its route and these peers."""
+    def converge(self, *, namespace: Path, place: OwnPlace, peers: Collection[Peer], mtu: int) -> list[str]:
+        """Have the device be in `namespace`, with its address, its route and these peers; return what was changed."""
 
     def follow(self, turns: Iterable[Turn[Peer]], /) -> None:
         """Take in peers that came, went or changed."""
@@ -60,6 +60,11 @@ class Way:
         else:
             self.remove()
 
+    def restore_unannounced(self) -> None:
+        """Restore the settings whose changes the kernel does not announce."""
+        if self._tunnel.index:
+            self._space.trust(self._tunnel.name)
+
     def routes(self) -> list[Route]:
         hops = self._remotes.hops() if self._tunnel.index else {}
         return [self._route(address, hop) for address, hop in hops.items() if self._space.can_have(address)]
@@ -88,7 +93,8 @@ class Way:
 
     def _set_up_tunnel(self, place: OwnPlace, address: str, peers: Collection[Peer]) -> None:
         mtu = max(self._mtu(), layout.IPV6_MTU_MIN)
-        self._tunnel.converge(End(place.number, address, place.port, mtu, self._space.has_ipv6), peers)
+        end = End(place.number, address, place.port, mtu, self._space.has_ipv6)
+        self._space.changes += self._tunnel.converge(end, peers)
         self._space.trust(self._tunnel.name)
 
     def _follow_peers(self, turns: list[Turn[Peer]]) -> None:
@@ -112,16 +118,27 @@ class EncryptedWay(Way):
     def __init__(self, space: Space, data_path: DataPath, tunnel: Tunnel, encrypting: Encrypting) -> None:
         super().__init__(space, data_path, tunnel)
         self._encrypting = encrypting
+        self._place = OwnPlace()
 
     def remove(self) -> None:
         super().remove()
         self._encrypting.remove(self._space.path)
 
+    def restore_unannounced(self) -> None:
+        """WireGuard announces no change of its key, port or peers."""
+        super().restore_unannounced()
+        if self._tunnel.index:
+            self._set_up_encryption(self._place)
+
     def _set_up(self, place: OwnPlace) -> None:
-        own, peers = stand_in(place.number), list(self._remotes.peers.values())
-        mtu = self._mtu() + tunnel_overhead_bytes(own)
-        self._encrypting.converge(namespace=self._space.path, place=place, peers=peers, mtu=mtu)
-        self._set_up_tunnel(place, own, [_inside(peer) for peer in peers])
+        self._place = place
+        self._set_up_encryption(place)
+        self._set_up_tunnel(place, stand_in(place.number), [_inside(peer) for peer in self._remotes.peers.values()])
+
+    def _set_up_encryption(self, place: OwnPlace) -> None:
+        mtu = self._mtu() + tunnel_overhead_bytes(stand_in(place.number))
+        peers = list(self._remotes.peers.values())
+        self._space.changes += self._encrypting.converge(namespace=self._space.path, place=place, peers=peers, mtu=mtu)
 
     def _follow_peers(self, turns: list[Turn[Peer]]) -> None:
         self._encrypting.follow(turns)

@@ -11,19 +11,16 @@ from concurrent.futures import ThreadPoolExecutor
 from functools import cached_property
 
 from pyswarm.proto.errors import Internal
-from pyswarm.proto.log import get_logger
 from pyswarm.proto.model.network_views import Peer
 from pyswarm.proto.model.networks import DataPath
 from pyswarm.worker.network import dumps
 from pyswarm.worker.network.health import RepairFailures
-from pyswarm.worker.network.looking import keep_looking
-from pyswarm.worker.network.nft import PacketFilter
+from pyswarm.worker.network.looking import keep_looking, log_restored
+from pyswarm.worker.network.nft_monitor import MonitoredPacketFilter
 from pyswarm.worker.network.path import guard_rules
 from pyswarm.worker.network.path.guard_rules import TABLE, Address, Ports
 from pyswarm.worker.network.scripts import removal
 from pyswarm.worker.network.views import Changes, Views
-
-log = get_logger(__name__)
 
 LOOK_SECONDS = 2.0
 """How often to see whether anybody has changed the machine's rules."""
@@ -72,8 +69,8 @@ class Guard:
     # -- in the guard's thread
 
     @cached_property
-    def _filter(self) -> PacketFilter:
-        return PacketFilter()
+    def _filter(self) -> MonitoredPacketFilter:
+        return MonitoredPacketFilter()
 
     def _converge(self, views: Views) -> None:
         self._peers = _addresses(views.peers.values())
@@ -111,13 +108,15 @@ class Guard:
             self._ports = None
             self._compare()
         elif (generation := self._filter.generation()) != self._looked_at:
-            if self._compare():
-                log.warning("somebody has changed the rules for the data path port: they are set up again")
+            # The comparison knows rules by their comments, so it misses an inserted rule or a changed policy.
+            was_changed = TABLE in self._filter.take_foreign_changes().tables
+            if self._compare(rewrites_rules=was_changed):
+                log_restored([f"nftables table {TABLE}"])
             self._looked_at = generation
         if "_filter" in vars(self):
             self._filter.spare()
 
-    def _compare(self) -> bool:
+    def _compare(self, *, rewrites_rules: bool = False) -> bool:
         """Do what differs between the kernel's table and the wanted one; return whether anything did."""
         is_there = TABLE in dumps.tables()
         if self._ports is None:
@@ -125,8 +124,9 @@ class Guard:
         else:
             listing = self._filter.run(f"list table {TABLE}") if is_there else ""
             present = guard_rules.addresses_in(listing)
+            keeps_rules = not rewrites_rules and guard_rules.has_rules(listing, self._ports)
             scripts = [
-                *([] if guard_rules.has_rules(listing, self._ports) else [guard_rules.table(self._ports)]),
+                *([] if keeps_rules else [guard_rules.table(self._ports)]),
                 *guard_rules.elements("add", (each for each in self._peers if each not in present)),
                 *guard_rules.elements("delete", (each for each in present if each not in self._peers)),
             ]

@@ -37,12 +37,14 @@ class WireGuard:
         self._paths = paths
         self._set_up: tuple[Path, OwnPlace] | None = None
 
-    def converge(self, *, namespace: Path, place: OwnPlace, peers: Collection[Peer], mtu: int) -> None:
+    def converge(self, *, namespace: Path, place: OwnPlace, peers: Collection[Peer], mtu: int) -> list[str]:
         """Have the device be up in `namespace` with these peers; `mtu` is of what goes into it.
 
-        Raises FailedPrecondition when the kernel has no WireGuard or another program has the port.
+        Returns what was changed. Raises FailedPrecondition when the kernel has no WireGuard or another program has the
+        port.
         """
         private_key = keys.private_key(self._paths)
+        changed = []
         with namespaces.within(namespace, Door) as door:
             link = door.link(DEVICE) or _make(door, namespace)
             with closing(namespaces.within(namespace, _Control)) as control:
@@ -50,15 +52,20 @@ class WireGuard:
                 try:
                     if (present.public_key, present.port) != (keys.public_key(private_key), place.port + 1):
                         control.ask(messages.set_device(DEVICE, private_key=private_key, port=place.port + 1))
-                    control.change(present.partners, _partners(peers, place))
+                        changed.append(f"{DEVICE} key and port")
+                    if present.partners != (partners := _partners(peers, place)):
+                        control.change(present.partners, partners)
+                        changed.append(f"{DEVICE} peers")
                     if not link.is_up or link.mtu != mtu:
                         door.ask([rtnetlink.set_link(DEVICE, up=True, mtu=mtu)])
+                        changed.append(f"link {DEVICE}")
                 except OSError as error:
                     if error.errno != errno.EADDRINUSE:
                         raise
                     raise _port_in_use(place.port + 1) from error
             _give_address(door, link, stand_in(place.number))
         self._set_up = namespace, place
+        return changed
 
     def follow(self, turns: Iterable[Turn[Peer]]) -> None:
         """Take in peers that came, went, or have another address or key, after a `converge`."""

@@ -20,6 +20,7 @@ from pyswarm.worker.network.rtnetlink.links import (
     port_isolated,
     port_sends_back,
     port_up,
+    release_port,
     route_loopback_addresses,
     set_hardware_address,
     set_link,
@@ -42,14 +43,14 @@ from pyswarm.worker.network.rtnetlink.routing import (
     UNREACHABLE,
     Route,
     Rule,
-    default_route,
     del_route,
     del_rule,
+    local_route,
     new_route,
     new_rule,
     put_route,
 )
-from pyswarm.worker.network.rtnetlink.watch import Watch
+from pyswarm.worker.network.rtnetlink.watch import LINK_GROUPS, PeerWatch, Watch
 from pyswarm.worker.network.rtnetlink.wire import Request
 
 __all__ = [
@@ -58,6 +59,7 @@ __all__ = [
     "EXISTS",
     "GONE",
     "KERNEL_PROTOCOL",
+    "LINK_GROUPS",
     "LOCAL_TABLE",
     "LOOPBACK_INDEX",
     "MAIN_TABLE",
@@ -68,13 +70,13 @@ __all__ = [
     "FdbEntry",
     "Link",
     "Neighbour",
+    "PeerWatch",
     "Request",
     "Retired",
     "Route",
     "Rule",
     "Vxlan",
     "Watch",
-    "default_route",
     "del_address",
     "del_fdb_entry",
     "del_link",
@@ -82,6 +84,7 @@ __all__ = [
     "del_route",
     "del_rule",
     "link_up",
+    "local_route",
     "new_address",
     "new_bridge",
     "new_link",
@@ -95,6 +98,7 @@ __all__ = [
     "put_fdb_entry",
     "put_neighbour",
     "put_route",
+    "release_port",
     "route_loopback_addresses",
     "set_hardware_address",
     "set_link",

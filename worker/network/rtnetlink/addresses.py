@@ -41,8 +41,9 @@ def del_address(index: int, address: str, prefix_length: int) -> Request:
     return _DELADDR, 0, body
 
 
-def get_addresses() -> Request:
-    return _GETADDR, 0, _HEAD.pack(socket.AF_UNSPEC, 0, 0, 0, 0)
+def get_addresses(family: int, link: int) -> Request:
+    """Ask in a dump for the addresses of a link, or with 0 of all."""
+    return _GETADDR, 0, _HEAD.pack(family, 0, 0, 0, link)
 
 
 def decode_address(body: bytes) -> Address | None:

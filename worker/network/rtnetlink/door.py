@@ -113,8 +113,9 @@ class Door:
     def links(self) -> list[Link]:
         return self._dump(get_link(), decode_link)
 
-    def addresses(self) -> list[Address]:
-        return self._dump(get_addresses(), decode_address)
+    def addresses(self, *, family: int = socket.AF_UNSPEC, link: int = 0) -> list[Address]:
+        """Return the addresses of a link, or of all."""
+        return self._dump(get_addresses(family, link), decode_address)
 
     def neighbours(self, link: int = 0) -> list[Neighbour]:
         """Return the permanent neighbours on a link, or on all."""
@@ -123,10 +124,10 @@ class Door:
     def fdb_entries(self, link: int) -> list[FdbEntry]:
         return self._dump(get_fdb_entries(link), decode_fdb_entry)
 
-    def routes(self, table: int = MAIN_TABLE) -> list[Route]:
-        """Return the routes of one table, IPv4 and IPv6."""
+    def routes(self, table: int = MAIN_TABLE, *, link: int = 0) -> list[Route]:
+        """Return the routes of one table, IPv4 and IPv6: all, or those through `link`."""
         # A kernel without IPv6 answers the question for that family with the routes of all others.
-        found = (self._dump(get_routes(f, table), decode_route) for f in _FAMILIES)
+        found = (self._dump(get_routes(f, table, link), decode_route) for f in _FAMILIES)
         return list(dict.fromkeys(route for some in found for route in some if route.table == table))
 
     def rules(self, family: int) -> list[Rule]:

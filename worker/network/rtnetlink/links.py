@@ -10,6 +10,7 @@ from pyswarm.worker.network.rtnetlink.wire import NEW, Request
 
 _NEWLINK, _DELLINK, _GETLINK = 16, 17, 18
 _ADDRESS, _NAME, _MTU, _MASTER, _STATE, _INFO, _ALIAS, _GROUP, _NAMESPACE = 1, 3, 4, 10, 16, 18, 20, 27, 28
+_PEER_NAMESPACE_ID = 37
 _STATE_UP = 6
 _INFO_KIND, _INFO_DATA, _INFO_PORT_KIND, _INFO_PORT_DATA, _VETH_PEER = 1, 2, 4, 5, 1
 _PORT_SENDS_BACK, _PORT_ISOLATED = 4, 33
@@ -40,7 +41,10 @@ class Vxlan(NamedTuple):
 
 
 class Link(NamedTuple):
-    """A link as it is. `is_up`: it was put up; `carries`: its other end was, too, and the kernel has noticed."""
+    """A link as it is. `is_up`: it was put up; `carries`: its other end was, too, and the kernel has noticed.
+
+    `master` is the index of its bridge, or 0. `peer_namespace_id` identifies the namespace of a veth's other end.
+    """
 
     ifindex: int
     name: str
@@ -51,6 +55,10 @@ class Link(NamedTuple):
     carries: bool
     alias: str
     vxlan: Vxlan | None
+    master: int = 0
+    has_hairpin: bool = False
+    is_isolated: bool = False
+    peer_namespace_id: int | None = None
 
 
 class State(NamedTuple):
@@ -126,6 +134,11 @@ def port_up(name: str, *, bridge: int) -> Request:
     return _NEWLINK, 0, _link(name, up=True) + wire.number(_MASTER, bridge)
 
 
+def release_port(name: str) -> Request:
+    """Take a link out of its bridge, as `ip link set NAME nomaster` does."""
+    return _NEWLINK, 0, _link(name) + wire.number(_MASTER, 0)
+
+
 def port_sends_back(name: str) -> Request:
     """Have a bridge send packets out by the very port they came in at, if they are for whoever is there."""
     return _port(name, attribute(_PORT_SENDS_BACK, b"\1"))
@@ -173,6 +186,7 @@ def decode_link(body: bytes) -> Link:
     found = attributes(body[_LINK.size :])
     info = attributes(found.get(_INFO, b""))
     kind = read_text(info.get(_INFO_KIND))
+    port = attributes(info.get(_INFO_PORT_DATA, b"")) if read_text(info.get(_INFO_PORT_KIND)) == "bridge" else {}
     return Link(
         ifindex=index,
         name=read_text(found[_NAME]),
@@ -183,6 +197,10 @@ def decode_link(body: bytes) -> Link:
         carries=found[_STATE][0] == _STATE_UP,
         alias=read_text(found.get(_ALIAS)),
         vxlan=_decode_vxlan(attributes(info[_INFO_DATA])) if kind == "vxlan" else None,
+        master=wire.read_number(found.get(_MASTER)),
+        has_hairpin=port.get(_PORT_SENDS_BACK) == b"\1",
+        is_isolated=port.get(_PORT_ISOLATED) == b"\1",
+        peer_namespace_id=wire.read_number(found[_PEER_NAMESPACE_ID]) if _PEER_NAMESPACE_ID in found else None,
     )
 
 

@@ -13,7 +13,7 @@ _DESTINATION, _LINK, _GATEWAY, _METRIC, _SOURCE, _METRICS, _TABLE = 1, 4, 5, 6, 
 _METRIC_LOCKED, _METRIC_MTU = 1, 2
 _RULE_PRIORITY, _RULE_MARK, _RULE_TABLE, _RULE_MASK, _RULE_PROTOCOL = 6, 10, 15, 16, 21
 _TO_TABLE = 1
-_SCOPE_LINK, _SCOPE_ANY = 253, 255
+_SCOPE_LINK, _SCOPE_HOST, _SCOPE_ANY = 253, 254, 255
 _ON_LINK = 4
 _USUAL_METRIC: dict[int, int] = {socket.AF_INET: 0, socket.AF_INET6: 1024}
 
@@ -21,7 +21,7 @@ MAIN_TABLE, LOCAL_TABLE = 254, 255
 KERNEL_PROTOCOL, STATIC_PROTOCOL = 2, 4
 """What a route or a rule names as its maker."""
 
-UNICAST, BLACKHOLE, UNREACHABLE = 1, 6, 7
+UNICAST, LOCAL, BLACKHOLE, UNREACHABLE = 1, 2, 6, 7
 """Kinds of routes."""
 
 _HEAD = struct.Struct("=BBBBBBBBI")
@@ -60,7 +60,7 @@ class Rule(NamedTuple):
 def put_route(route: Route) -> Request:
     """Add a route, in the place of the one to the same destination if there is one."""
     is_direct = route.kind == UNICAST and not route.gateway
-    return _NEWROUTE, PUT, _route(route, _SCOPE_LINK if is_direct else 0)
+    return _NEWROUTE, PUT, _route(route, _SCOPE_LINK if is_direct else _SCOPE_HOST if route.kind == LOCAL else 0)
 
 
 def new_route(route: Route) -> Request:
@@ -72,12 +72,15 @@ def del_route(route: Route) -> Request:
     return _DELROUTE, 0, _route(route._replace(mtu=0, is_on_link=False), _SCOPE_ANY)
 
 
-def default_route(gateway: str) -> Request:
-    return new_route(Route("::" if ":" in gateway else "0.0.0.0", 0, gateway=gateway))
+def local_route(destination: str, prefix_length: int, link: int) -> Route:
+    """Return the route by which the kernel delivers packets for its own addresses to its sockets."""
+    return Route(destination, prefix_length, link, table=LOCAL_TABLE, protocol=KERNEL_PROTOCOL, kind=LOCAL)
 
 
-def get_routes(family: int, table: int) -> Request:
-    return _GETROUTE, 0, _HEAD.pack(family, 0, 0, 0, 0, 0, 0, 0, 0) + wire.number(_TABLE, table)
+def get_routes(family: int, table: int, link: int) -> Request:
+    """Ask in a dump for a table's routes through a link, or with 0 for all."""
+    filters = wire.number(_TABLE, table) + (wire.number(_LINK, link) if link else b"")
+    return _GETROUTE, 0, _HEAD.pack(family, 0, 0, 0, 0, 0, 0, 0, 0) + filters
 
 
 def decode_route(body: bytes) -> Route | None:

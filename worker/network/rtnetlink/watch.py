@@ -2,12 +2,22 @@
 
 import errno
 import socket
+import sys
+from collections.abc import Iterable
 
 from pyswarm.worker.network import netlink
 from pyswarm.worker.network.rtnetlink.links import is_of_retired_link
 
-_GROUPS = (1, 3, 5, 7, 9, 11, 24, 25)
-"""Links, neighbours, addresses and routes of IPv4 and IPv6, and the settings of both (`RTNLGRP_*`)."""
+LINK_GROUPS = (1,)
+_PEER_GROUPS = (*LINK_GROUPS, 3, 5, 7, 9, 11)
+"""Links, neighbours, and the addresses and routes of IPv4 and IPv6 (`RTNLGRP_*`)."""
+_GROUPS = (*_PEER_GROUPS, 8, 19, 24, 25)
+"""Also the routing rules and the settings of both."""
+
+_SOL_NETLINK, _LISTEN_ALL_NSID = 270, 8
+_NEW_NEIGHBOUR, _NEIGHBOUR_STATE, _PERMANENT = 28, slice(24, 26), 0x80
+_MESSAGES_MAX = 10_000
+"""For one call: a container that keeps changing its namespace must not keep the reader busy."""
 
 _SETTINGS_ARE_GONE = 81
 """`RTM_DELNETCONF`, which comes with the word that a link is gone, and does not name it."""
@@ -19,10 +29,8 @@ _READ_BYTES = 64
 class Watch:
     """A netlink socket in the network namespace of the thread that made it, at which the kernel tells of changes."""
 
-    def __init__(self) -> None:
-        kind = socket.SOCK_RAW | socket.SOCK_CLOEXEC | socket.SOCK_NONBLOCK
-        self._socket = socket.socket(socket.AF_NETLINK, kind, socket.NETLINK_ROUTE)
-        self._socket.bind((0, sum(1 << (group - 1) for group in _GROUPS)))
+    def __init__(self, groups: Iterable[int] = _GROUPS) -> None:
+        self._socket = _subscribe(groups)
 
     def causes(self) -> set[int]:
         """Return the ports of the doors that have changed something since the last call; 0 where that is not told.
@@ -46,3 +54,45 @@ class Watch:
 
     def close(self) -> None:
         self._socket.close()
+
+
+class PeerWatch:
+    """Receives the changes of the namespaces at the other ends of the calling thread's veth pairs."""
+
+    def __init__(self) -> None:
+        self._socket = _subscribe(_PEER_GROUPS)
+        self._socket.setsockopt(_SOL_NETLINK, _LISTEN_ALL_NSID, 1)
+
+    def changed_namespaces(self) -> set[int] | None:
+        """Return the `Link.peer_namespace_id` of those that changed since the last call; None if any may have."""
+        changed: set[int] = set()
+        has_overflowed = False
+        for _ in range(_MESSAGES_MAX):
+            try:
+                message, ancillary, _, _ = self._socket.recvmsg(_READ_BYTES, socket.CMSG_SPACE(4))
+            except BlockingIOError:
+                return None if has_overflowed else changed
+            except OSError as error:
+                if error.errno != errno.ENOBUFS:
+                    raise
+                has_overflowed = True
+            else:
+                if not _is_learned_neighbour(message):
+                    changed.update(int.from_bytes(data, sys.byteorder) for _, _, data in ancillary)
+        return None
+
+    def close(self) -> None:
+        self._socket.close()
+
+
+def _subscribe(groups: Iterable[int]) -> socket.socket:
+    kind = socket.SOCK_RAW | socket.SOCK_CLOEXEC | socket.SOCK_NONBLOCK
+    subscriber = socket.socket(socket.AF_NETLINK, kind, socket.NETLINK_ROUTE)
+    subscriber.bind((0, sum(1 << (group - 1) for group in groups)))
+    return subscriber
+
+
+def _is_learned_neighbour(message: bytes) -> bool:
+    """ARP and neighbour discovery cause these all the time."""
+    is_neighbour = netlink.HEADER.unpack_from(message)[1] == _NEW_NEIGHBOUR
+    return is_neighbour and not int.from_bytes(message[_NEIGHBOUR_STATE], sys.byteorder) & _PERMANENT

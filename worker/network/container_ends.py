@@ -1,0 +1,121 @@
+"""Restore the container's end of each veth pair: link state, addresses, neighbours and routes.
+
+One netlink socket receives the change notifications of all containers' namespaces, so an idle container costs nothing.
+A namespace in which a process has CAP_NET_ADMIN belongs to that container and is left alone. The other end of each
+pair, and the pair's existence, are the caller's job.
+"""
+
+import math
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from itertools import islice
+from pathlib import Path
+from typing import NamedTuple
+
+from pyswarm.proto.log import get_logger
+from pyswarm.worker.network import namespaces
+from pyswarm.worker.network.link_state import LinkState, Repairs, apply_repairs, find_repairs
+from pyswarm.worker.network.looking import log_restored
+from pyswarm.worker.network.rtnetlink import Door, PeerWatch
+
+log = get_logger(__name__)
+
+_CAP_NET_ADMIN = 1 << 12
+_BATCH_MIN = 64
+_BATCHES_MAX = 5
+"""When every container needs a comparison, as after a restart, the work is spread over this many calls."""
+
+
+class ContainerEnd(NamedTuple):
+    container_id: str
+    namespace: Path
+    link: str
+    state: LinkState
+
+
+class ContainerEnds:
+    """For the veth pairs whose outer ends are in the calling thread's namespace, which is also that of `door`.
+
+    A pair is known by the name of its outer end. Methods block: call them from one thread.
+    """
+
+    def __init__(self, door: Door) -> None:
+        self._door = door
+        self._watch = PeerWatch()
+        self._namespace_ids: dict[str, int | None] = {}
+        self._pending: dict[str, None] = {}
+        self._self_managed: set[str] = set()
+
+    def add(self, outer_name: str) -> None:
+        self._namespace_ids[outer_name] = None
+        self._pending[outer_name] = None
+
+    def discard(self, outer_name: str) -> None:
+        self._namespace_ids.pop(outer_name, None)
+        self._pending.pop(outer_name, None)
+        self._self_managed.discard(outer_name)
+
+    def restore(self, desired: Callable[[str], ContainerEnd | None]) -> None:
+        """Compare the ends that are new or whose namespace has changed. One container's failure is only logged."""
+        changed = self._watch.changed_namespaces()
+        if changed is None or changed:
+            names = (name for name, id in self._namespace_ids.items() if changed is None or id in changed)
+            self._pending.update(dict.fromkeys(names))
+        batch = max(_BATCH_MIN, math.ceil(len(self._namespace_ids) / _BATCHES_MAX))
+        for name in list(islice(self._pending, batch)):
+            del self._pending[name]
+            if name in self._self_managed or (end := desired(name)) is None:
+                continue
+            try:
+                self._restore(name, end)
+            except OSError as error:
+                log.warning("failed to restore a container's link", container=end.container_id, reason=str(error))
+
+    def close(self) -> None:
+        self._watch.close()
+
+    def _restore(self, outer_name: str, end: ContainerEnd) -> None:
+        if (outer := self._door.link(outer_name)) is None:
+            return  # the caller recreates the pair and adds it again
+        self._namespace_ids[outer_name] = outer.peer_namespace_id
+        if not namespaces.is_pinned(end.namespace):
+            return
+        with namespaces.visit(end.namespace, Door) as door:
+            repairs = namespaces.visit(end.namespace, lambda: _find_repairs(door, end))
+            if repairs and has_net_admin(end.namespace):
+                # Remembered: when a VPN sidecar crashes, its neighbour must not get a direct route back.
+                self._self_managed.add(outer_name)
+            elif repairs:
+                log_restored(apply_repairs(door, repairs), container=end.container_id)
+
+
+def has_net_admin(namespace: Path) -> bool:
+    """Whether a process in the network namespace has CAP_NET_ADMIN in its bounding set."""
+    for process in processes_in(namespace.stat().st_ino):
+        with suppress(FileNotFoundError, ProcessLookupError):  # the process has exited
+            bounding_set = (process / "status").read_bytes().partition(b"\nCapBnd:")[2].split()[0]
+            if int(bounding_set, 16) & _CAP_NET_ADMIN:
+                return True
+    return False
+
+
+def processes_in(namespace_inode: int) -> Iterator[Path]:
+    """Yield the /proc directory of each process in a network namespace."""
+    for process in Path("/proc").iterdir():
+        try:
+            is_member = process.name.isdigit() and (process / "ns/net").stat().st_ino == namespace_inode
+        except (FileNotFoundError, ProcessLookupError, PermissionError):
+            continue  # it has exited, or belongs to a more privileged user namespace
+        if is_member:
+            yield process
+
+
+def _find_repairs(door: Door, end: ContainerEnd) -> Repairs:
+    """Runs in the container's namespace."""
+    repairs = find_repairs(door, door.existing_link("lo"), LinkState())
+    if (link := door.link(end.link)) is not None:
+        # `--sysctl net.ipv6.conf.all.disable_ipv6=1` needs no capability.
+        switch = Path("/proc/sys/net/ipv6/conf", end.link, "disable_ipv6")
+        state = end.state if switch.exists() and switch.read_text().strip() == "0" else end.state.without_ipv6()
+        repairs |= find_repairs(door, link, state, accepts_other_routes=True)
+    return repairs
