@@ -4,7 +4,7 @@ The pieces are the bridge, its rules, the mesh and what is tracked. Methods bloc
 them from one thread. Which task has which address is not decided here.
 """
 
-from collections.abc import Collection, Mapping
+from collections.abc import Callable, Collection, Mapping
 from functools import partial
 from ipaddress import IPv4Network
 from pathlib import Path
@@ -12,6 +12,7 @@ from typing import NamedTuple
 
 from pyswarm.proto.model.networks import DataPath
 from pyswarm.worker.network.firewall.firewall import Firewall, FirewallSettings
+from pyswarm.worker.network.firewall.rules import TABLE as FIREWALL_TABLE
 from pyswarm.worker.network.looking import log_restored, run_all
 from pyswarm.worker.network.machine import fence, listeners, routing_switches
 from pyswarm.worker.network.machine.bridge import Bridge
@@ -178,17 +179,20 @@ class MachineSide:
         self._firewall.converge(self.bridge.subnets)  # a new bridge needs its tc filter
 
     def _rewrite_changed_tables(self) -> None:
-        """If a rewrite fails, the table's owner retries it in `_restore_rules`."""
+        """If a rewrite fails, the table's owner retries it at the next check."""
         changes = self._filter.take_foreign_changes()
         if changes.may_affect(MESH_TABLES):
             self.mesh.invalidate()
-        steps = []
+        steps: list[Callable[[], None]] = []
+        if changes.may_affect([FIREWALL_TABLE]):
+            self._firewall.invalidate()
+            steps.append(partial(self._firewall.converge, self.bridge.subnets))
         if changes.may_affect(_BRIDGE_TABLES):
             steps += [self._rules.write_anew, lambda: self._mend(self._rules.open_ports.counts())]
         if changes.may_affect(ENTRANCE_TABLES):
             steps.append(partial(self.entrances.start, self._entrances))
         run_all(*steps)
-        log_restored(changes.describe((*_BRIDGE_TABLES, *ENTRANCE_TABLES, *MESH_TABLES)))
+        log_restored(changes.describe((FIREWALL_TABLE, *_BRIDGE_TABLES, *ENTRANCE_TABLES, *MESH_TABLES)))
 
     def _restore_rules(self) -> None:
         generation = self._filter.generation()
