@@ -9,7 +9,7 @@ from pyswarm.cli.client.daemon import ensure_running
 from pyswarm.cli.client.joining import SILENCE_SECONDS, is_node_already, must_be_recent
 from pyswarm.cli.client.run import run
 from pyswarm.cli.client.supervisor import ask
-from pyswarm.cli.commands.membership.already import must_match, same_node
+from pyswarm.cli.commands.membership.already import is_given, must_match, same_node
 from pyswarm.cli.commands.shared import say
 from pyswarm.cli.flags.types import AVAILABILITY, DURATION
 from pyswarm.cli.flags.values import parse_labels
@@ -21,6 +21,7 @@ from pyswarm.proto.data_path_options import data_path_address, network_settings
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, Locked, SwarmError, Unavailable
 from pyswarm.proto.model.networks import DEFAULT_ADDRESS_POOLS, DEFAULT_DATA_PATH_PORT, DEFAULT_SUBNET_SIZE
 from pyswarm.proto.model.states import Availability
+from pyswarm.proto.node_record import read_node_record
 from pyswarm.proto.silence import FIRST_SESSION_SECONDS
 
 QUORUM_SECONDS = 5.0
@@ -81,7 +82,17 @@ def init(
             )
         # The address it has is the one it keeps, unless another is given.
         address = advertise_address(advertise_addr, machine_addresses()) if advertise_addr else ""
-        run(_force_new_cluster(settings, address, data_path))
+        if is_given("listen_addr"):
+            _check_same_listen_address(settings, listen_address(listen_addr, machine_addresses()))
+        cluster_settings = {
+            "autolock": ("autolock", autolock),
+            "cert_expiry": ("node_cert_expiry_seconds", cert_expiry),
+            "dispatcher_heartbeat": ("heartbeat_period_seconds", dispatcher_heartbeat),
+            "task_history_limit": ("task_history_retention_limit", task_history_limit),
+        }
+        changes = dict(change for option, change in cluster_settings.items() if is_given(option))
+        new_availability = availability if is_given("availability") else None
+        run(_force_new_cluster(settings, {"advertise_addr": address, **data_path}, changes, new_availability))
         return
     # A node that runs containers may have more addresses than it had at first.
     keeps_address = if_needed and not advertise_addr and settings.paths.node_file.exists()
@@ -170,18 +181,54 @@ async def _same_manager(settings: Settings, options: dict[str, Any]) -> str:
     return node.node_id
 
 
-async def _force_new_cluster(settings: Settings, advertise_addr: str, data_path: dict[str, Any]) -> None:
+def _check_same_listen_address(settings: Settings, address: str) -> None:
+    record = read_node_record(settings.paths.node_file)
+    if record is not None and record.listen_addr != address:
+        raise InvalidArgument(
+            f"--listen-addr cannot be changed with --force-new-cluster: this node listens on {record.listen_addr}",
+            remedy="Leave the flag out.",
+        )
+
+
+async def _force_new_cluster(
+    settings: Settings, addresses: dict[str, Any], changes: dict[str, Any], availability: Availability | None
+) -> None:
+    """`changes` are fields of the cluster's spec. They are checked first, and written once this manager leads."""
+    from pyswarm.proto.codec.validate import validate_cluster_spec
+    from pyswarm.proto.model.spec import ClusterSpec
+
+    validate_cluster_spec(ClusterSpec(**changes))
     await ensure_running(settings)
     await _refuse_with_quorum(settings)
-    answer = await ask(
-        settings,
-        "force-new-cluster",
-        timeout_seconds=SILENCE_SECONDS,
-        say=say,
-        advertise_addr=advertise_addr,
-        **data_path,
-    )
+    answer = await ask(settings, "force-new-cluster", timeout_seconds=SILENCE_SECONDS, say=say, **addresses)
     click.echo(only_manager(answer["node_id"], answer["removed"]) + stranded_volumes_text(answer.get("stranded", ())))
+    if not changes and availability is None:
+        return
+    try:
+        await _apply_after_recovery(Settings(settings.paths), answer["node_id"], changes, availability)
+    except SwarmError as error:
+        raise Unavailable(
+            f"the cluster is recovered, but its new settings were not all applied: {error.message}",
+            remedy="Set them with `pyswarm update` and `pyswarm node update`.",
+        ) from error
+
+
+async def _apply_after_recovery(
+    settings: Settings, node_id: str, changes: dict[str, Any], availability: Availability | None
+) -> None:
+    """Version 0 means any: the new leader is still updating both objects, though not their specs."""
+    from msgspec.structs import replace
+
+    from pyswarm.cli.client.control import connect
+
+    async with connect(settings) as client:
+        cluster = await client.cluster()
+        await client.update_cluster(replace(cluster, version=0), replace(cluster.spec, **changes))
+        if changes.get("autolock") and (key := await client.unlock_key()) is not None:
+            click.echo(f"\n{how_to_unlock(key)}")
+        if availability is not None:
+            node = await client.node(node_id)
+            await client.update_node(replace(node, version=0), replace(node.spec, availability=availability))
 
 
 async def _refuse_with_quorum(settings: Settings) -> None:

@@ -8,37 +8,33 @@ from pyswarm.engine.http.failures import Refused
 from pyswarm.engine.http.request import Request
 from pyswarm.engine.http.router import Routes
 from pyswarm.engine.node import Node
-from pyswarm.engine.routes.cluster.managers import manager
 from pyswarm.engine.routes.cluster.places import own_address_towards, places_of
+from pyswarm.engine.routes.cluster.recovery import force_new_cluster
 from pyswarm.proto.addresses import machine_addresses, with_port
 from pyswarm.proto.codec.docker.cluster.read_service import read_word
 from pyswarm.proto.codec.docker.cluster.reading import Reading
-from pyswarm.proto.codec.docker.cluster.swarm_json import read_cluster
+from pyswarm.proto.codec.docker.cluster.swarm_json import read_cluster, subnet_size_of
 from pyswarm.proto.data_path_options import data_path_address, network_settings
-from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, Locked, Unavailable
+from pyswarm.proto.errors import InvalidArgument, Locked, Unavailable
 from pyswarm.proto.model.states import Availability
 from pyswarm.proto.unlock_key import parse_unlock_key
-from pyswarm.proto.v1 import control_pb2 as pb
 
 routes = Routes()
 
 _SECONDS: Final = 120.0
 """How long pyswarmd may take: it has deadlines of its own, which are shorter."""
 
-_QUORUM_SECONDS: Final = 5.0
 _REMOTES_MAX: Final = 16
 
 
 @routes.on("POST", "/swarm/init", precondition=400)
 async def init(request: Request) -> Answer:
     said, node = Reading((await request.json()).sent), request.node
-    if said.flag("ForceNewCluster") and node.record() is not None:
-        return json_answer(await _go_on_alone(node, said))
+    if said.flag("ForceNewCluster") and (record := node.record()) is not None:
+        return json_answer(await force_new_cluster(node, record, said, timeout_seconds=_SECONDS))
     _must_be_alone(node)
     spec = read_cluster(said.inner("Spec"))
     pools = said.texts("DefaultAddrPool")
-    # Docker's command sends its own default size, 24, also where nobody has named a pool.
-    size = said.whole("SubnetSize") if pools or said.whole("SubnetSize") != 24 else 0
     answer = await node.ask_supervisor(
         "init",
         timeout_seconds=_SECONDS,
@@ -47,34 +43,10 @@ async def init(request: Request) -> Answer:
         cert_expiry_seconds=spec.node_cert_expiry_seconds,
         task_history_limit=spec.task_history_retention_limit,
         labels=spec.labels,
-        without_effect=spec.without_effect,
-        **network_settings(pools, mask_length=size, port=said.whole("DataPathPort")),
+        **network_settings(pools, mask_length=subnet_size_of(said), port=said.whole("DataPathPort")),
         **_of_the_node(said),
     )
     return json_answer(answer["node_id"])
-
-
-async def _go_on_alone(node: Node, said: Reading) -> str:
-    """Return the node's id. The cluster keeps its settings, and the node its address unless another is given."""
-    addresses = machine_addresses()
-    address = places_of(said, addresses)["advertise_addr"] if said.text("AdvertiseAddr") else ""
-    try:
-        async with manager(node) as control:
-            info = await control.GetInfo(pb.GetInfoRequest())
-            await control.GetCluster(pb.GetClusterRequest(), timeout=_QUORUM_SECONDS)
-        are_others_there = info.managers > 1
-    except Unavailable:
-        are_others_there = False
-    if are_others_there:
-        raise FailedPrecondition(
-            "the managers have a quorum: no new cluster is needed",
-            remedy="Take managers that are gone out with `docker node demote` and `docker node rm --force`.",
-        )
-    data_path = data_path_address(said.text("DataPathAddr"), addresses)
-    answer = await node.ask_supervisor(
-        "force-new-cluster", timeout_seconds=_SECONDS, advertise_addr=address, **data_path
-    )
-    return str(answer["node_id"])
 
 
 @routes.on("POST", "/swarm/join", precondition=400)

@@ -8,6 +8,7 @@ from pyswarm.proto.codec.docker.cluster.certificate import tls_info
 from pyswarm.proto.codec.docker.cluster.reading import Reading
 from pyswarm.proto.codec.docker.cluster.swarm_json import cluster_json, read_cluster
 from pyswarm.proto.codec.messages import from_message, to_message
+from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.model.objects import Cluster
 from pyswarm.proto.unlock_key import format_unlock_key
 from pyswarm.proto.v1 import control_pb2 as pb
@@ -32,12 +33,17 @@ async def update(request: Request) -> Answer:
         cluster = from_message(await control.GetCluster(pb.GetClusterRequest()), Cluster)
         check_version(cluster.version, version)
         spec = read_cluster(said, cluster.spec)
+        if request.flag("rotateManagerUnlockKey") and not spec.autolock:
+            raise InvalidArgument(
+                "rotateManagerUnlockKey needs autolock: without it there is no unlock key",
+                remedy="Turn it on with `docker swarm update --autolock`, which makes a new key.",
+            )
         await control.UpdateCluster(
             pb.UpdateClusterRequest(
                 version=version,
                 spec=to_message(spec, types_pb2.ClusterSpec),
-                # A lock that is turned on now gets a new key anyway, and without one there is no key.
-                rotate_unlock_key=request.flag("rotateManagerUnlockKey") and spec.autolock and cluster.spec.autolock,
+                # A lock that is turned on now gets a new key anyway.
+                rotate_unlock_key=request.flag("rotateManagerUnlockKey") and cluster.spec.autolock,
             )
         )
         for flag, role in (("rotateWorkerToken", types_pb2.WORKER), ("rotateManagerToken", types_pb2.MANAGER)):

@@ -150,3 +150,36 @@ def test_what_was_built_on_the_manager_runs_on_the_worker_once_its_port_is_open(
     build_and_deploy("second")
     until(lambda: version() == "second", "the next image to run there")
     assert "1 (former)" in manager.run("pyswarm", "image", "ls", "--cluster").stdout
+
+
+def test_options_of_a_recovery_take_effect_or_are_refused(two: Two) -> None:
+    refused = two.attempt("m1", "swarm", "init", "--external-ca", "protocol=cfssl,url=https://ca.test")
+    assert "ExternalCAs is not supported" in refused.stderr
+    two.until_state("m1", "inactive")
+    two.docker("m1", "swarm", "init", "--listen-addr", "0.0.0.0:4000")
+    assert "Raft.KeepOldSnapshots" in two.attempt("m1", "swarm", "update", "--max-snapshots", "2").stderr
+    recover = ("swarm", "init", "--force-new-cluster")
+    assert "ListenAddr cannot be changed" in two.attempt("m1", *recover, "--listen-addr", "0.0.0.0:5000").stderr
+
+    def settings() -> str:
+        spec = json.loads(two.docker("m1", "info", "--format", "{{json .Swarm.Cluster.Spec}}"))
+        history, lock = spec["Orchestration"]["TaskHistoryRetentionLimit"], spec["EncryptionConfig"]["AutoLockManagers"]
+        return f"{history} {lock} {two.docker('m1', 'node', 'inspect', '-f', '{{.Spec.Availability}}', 'm1')}"
+
+    assert "SWMKEY" in two.docker("m1", *recover, "--autolock", "--task-history-limit", "2", "--availability", "drain")
+    assert settings() == "2 True drain"
+    two.docker("m1", *recover)
+    assert settings() == "2 True drain"
+
+    two.docker("m1", "swarm", "update", "--autolock=false")
+    two.docker("w1", "swarm", *two.docker("m1", "swarm", "join-token", "manager").split()[-4:])
+    two.until("m1", "Reachable", "node", "ls", "--format", "{{.ManagerStatus}}")
+    two.lab.kill("w1")
+    two.lab.wait_until(
+        lambda: two.lab.host("m1").run("pyswarm", "raft", "status", check=False).returncode != 0,
+        "no quorum",
+        timeout_seconds=PATIENCE_SECONDS,
+    )
+    flags = ("--autolock", "--task-history-limit", "3", "--availability", "pause")
+    assert "SWMKEY" in two.lab.host("m1").run("pyswarm", *recover, *flags).stdout
+    assert settings() == "3 True pause"

@@ -10,10 +10,12 @@ from pyswarm.proto.codec.docker.cluster.forms import Json, meta_json
 from pyswarm.proto.codec.docker.cluster.read_service import read_word
 from pyswarm.proto.codec.docker.cluster.reading import Reading
 from pyswarm.proto.codec.docker.times import nanoseconds
+from pyswarm.proto.codec.validate import validate_cluster_spec
 from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.model.networks import DEFAULT_ADDRESS_POOLS, DEFAULT_DATA_PATH_PORT, DEFAULT_SUBNET_SIZE
 from pyswarm.proto.model.objects import Cluster
 from pyswarm.proto.model.spec import ClusterSpec, NodeSpec
+from pyswarm.proto.model.states import Availability
 
 _NAME: Final = "default"
 _RAFT: Final = {
@@ -27,6 +29,13 @@ _RAFT: Final = {
 
 _FORCE_ROTATE: Final = "CAConfig.ForceRotate"
 _NO_ROTATION: Final = "A cluster keeps the root certificate that it was made with."
+_REMEDIES: Final = {
+    "Raft": "Leave it out: managers take snapshots by size, and their timing is set in config.toml.",
+    "CAConfig": "Leave it out: the managers issue all certificates, under the root that the cluster was made with.",
+    "TaskDefaults": "Leave it out, and set the log driver on each service.",
+}
+_CLI_SUBNET_SIZE: Final = 24
+"""Docker's CLI sends its default also when the user has named no pool."""
 
 
 def cluster_json(cluster: Cluster, tls_info: Json) -> Json:
@@ -64,7 +73,8 @@ def cluster_warnings(spec: ClusterSpec) -> list[str]:
 def read_cluster(said: Reading, stored: ClusterSpec | None = None) -> ClusterSpec:
     """Return the spec of a new cluster, or what the `stored` one becomes. Raises InvalidArgument.
 
-    A number that is left out, or 0, stays what it is.
+    A number that is left out, or 0, stays what it is. A setting that would have no effect is refused, unless an
+    earlier release has stored it: clients send back what they have read.
     """
     before, authority = stored or ClusterSpec(), said.inner("CAConfig")
     if said.text("Name") not in ("", _NAME):
@@ -72,11 +82,11 @@ def read_cluster(said: Reading, stored: ClusterSpec | None = None) -> ClusterSpe
     for name in ("SigningCACert", "SigningCAKey"):
         if authority.text(name):
             raise authority.refused(name, _NO_ROTATION)
-    kept = {path: msgspec.json.encode(value, order="sorted").decode() for path, value in _without_effect(said)}
-    if _FORCE_ROTATE in before.without_effect:
-        kept.setdefault(_FORCE_ROTATE, before.without_effect[_FORCE_ROTATE])
-    if stored is not None and kept.get(_FORCE_ROTATE) != stored.without_effect.get(_FORCE_ROTATE):
-        raise authority.refused("ForceRotate", _NO_ROTATION)
+    kept = {}
+    for path, value in _without_effect(said):
+        if _pruned(value) != _pruned(msgspec.json.decode(before.without_effect.get(path, "null"))):
+            raise said.refused(path, _REMEDIES[path.partition(".")[0]])
+        kept[path] = before.without_effect[path]
     history = said.inner("Orchestration").whole_or("TaskHistoryRetentionLimit", before.task_history_retention_limit)
     encryption = said.inner("EncryptionConfig")
     return replace(
@@ -90,6 +100,45 @@ def read_cluster(said: Reading, stored: ClusterSpec | None = None) -> ClusterSpe
     )
 
 
+def subnet_size_of(body: Reading) -> int:
+    """Return the `SubnetSize` that the user of an init request asked for; 0 for none."""
+    size = body.whole("SubnetSize")
+    return 0 if size == _CLI_SUBNET_SIZE and not body.texts("DefaultAddrPool") else size
+
+
+def check_recovery(body: Reading) -> None:
+    """Raise InvalidArgument for a field of a `ForceNewCluster` request that cannot take effect."""
+    fixed = {
+        "DefaultAddrPool": body.texts("DefaultAddrPool"),
+        "SubnetSize": subnet_size_of(body),
+        "DataPathPort": body.whole("DataPathPort"),
+    }
+    if given := [name for name, value in fixed.items() if value]:
+        raise InvalidArgument(
+            f"{' and '.join(given)} cannot be changed with ForceNewCluster",
+            remedy="Leave it out: the cluster keeps its address pools and its data path port.",
+        )
+    read_word(body, "Availability", Availability.ACTIVE)
+    validate_cluster_spec(read_recovered_cluster(body, ClusterSpec()))
+
+
+def read_recovered_cluster(body: Reading, stored: ClusterSpec) -> ClusterSpec:
+    """Merge a `ForceNewCluster` request into the stored spec.
+
+    Docker's CLI sends `AutoLockManagers: false` and no labels by default, so those leave the cluster as it is.
+    """
+    spec = read_cluster(body.inner("Spec"), stored)
+    autolock = stored.autolock or spec.autolock or body.flag("AutoLockManagers")
+    return replace(spec, labels=spec.labels or stored.labels, autolock=autolock, without_effect=stored.without_effect)
+
+
+def _pruned(value: Any) -> Any:
+    """Drop empty members, which one client sends and another leaves out."""
+    if isinstance(value, list):
+        return [_pruned(item) for item in value]
+    return {key: item for key, item in value.items() if item} if isinstance(value, Mapping) else value
+
+
 def _without_effect(said: Reading) -> Iterator[tuple[str, Any]]:
     raft, authority, log = said.inner("Raft"), said.inner("CAConfig"), said.inner("TaskDefaults").inner("LogDriver")
     for name, usual in _RAFT.items():
@@ -99,8 +148,9 @@ def _without_effect(said: Reading) -> Iterator[tuple[str, Any]]:
         yield _FORCE_ROTATE, number
     if others := authority.each("ExternalCAs"):
         yield "CAConfig.ExternalCAs", [_external(each) for each in others]
-    if log.text("Name"):
-        log.text_map("Options")
+    if authority.inner("ExternalCA"):  # docker-py's spelling below API 1.25
+        yield "CAConfig.ExternalCA", [_external(authority.inner("ExternalCA"))]
+    if any([log.text("Name"), log.text_map("Options")]):
         yield "TaskDefaults.LogDriver", log.said
 
 

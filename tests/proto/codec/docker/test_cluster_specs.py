@@ -21,7 +21,14 @@ from pyswarm.proto.codec.docker.cluster.changed_spec import changed_spec
 from pyswarm.proto.codec.docker.cluster.docker_form import as_sent_of, at, docker_spec, shown_spec, without
 from pyswarm.proto.codec.docker.cluster.read_service import read_service
 from pyswarm.proto.codec.docker.cluster.reading import Reading
-from pyswarm.proto.codec.docker.cluster.swarm_json import cluster_json, cluster_warnings, read_cluster, read_node
+from pyswarm.proto.codec.docker.cluster.swarm_json import (
+    check_recovery,
+    cluster_json,
+    cluster_warnings,
+    read_cluster,
+    read_node,
+    read_recovered_cluster,
+)
 from pyswarm.proto.codec.gpu_shares import with_gpus_reserved
 from pyswarm.proto.codec.own_ids import built_in_id
 from pyswarm.proto.codec.validate import validate_service_spec
@@ -315,11 +322,70 @@ def test_the_clusters_spec_comes_back_as_it_was_and_keeps_what_is_ours() -> None
     assert read_cluster(Reading({}), stored) == stored
 
 
-def test_settings_without_effect_are_kept_and_warned_of() -> None:
-    spec = read_cluster(Reading({"Raft": {"SnapshotInterval": 5}, "TaskDefaults": {"LogDriver": {"Name": "x"}}}))
-    shown = cluster_json(a_cluster(spec=spec), {})["Spec"]
-    assert (shown["Raft"]["SnapshotInterval"], shown["TaskDefaults"]) == (5, {"LogDriver": {"Name": "x"}})
-    assert len(cluster_warnings(spec)) == 2
+@pytest.mark.parametrize(
+    ("part", "field", "value"),
+    [
+        ("Raft", "SnapshotInterval", 5),
+        ("Raft", "KeepOldSnapshots", 2),
+        ("Raft", "LogEntriesForSlowFollowers", 5),
+        ("Raft", "ElectionTick", 30),
+        ("Raft", "HeartbeatTick", 3),
+        ("CAConfig", "ExternalCAs", [{"Protocol": "cfssl", "URL": "https://ca.test"}]),
+        ("CAConfig", "ExternalCA", {"Protocol": "cfssl", "URL": "https://ca.test"}),
+        ("CAConfig", "ForceRotate", 1),
+        ("CAConfig", "SigningCACert", "pem"),
+        ("TaskDefaults", "LogDriver", {"Name": "none"}),
+        ("TaskDefaults", "LogDriver", {"Options": {"max-size": "1m"}}),
+    ],
+)
+def test_a_setting_that_would_have_no_effect_is_refused_by_name(part: str, field: str, value: object) -> None:
+    spec = {part: {field: value}}
+    for stored in (None, ClusterSpec()):
+        with pytest.raises(InvalidArgument, match=f"{part}.{field} is not supported"):
+            read_cluster(Reading(spec), stored)
+    with pytest.raises(InvalidArgument, match=f"Spec.{part}.{field} is not supported"):
+        check_recovery(Reading({"Spec": spec}))
+
+
+def test_settings_that_an_earlier_release_stored_can_be_sent_back_or_removed() -> None:
+    old = {"Raft.SnapshotInterval": "5", "TaskDefaults.LogDriver": '{"Name":"x","Options":{}}'}
+    stored = ClusterSpec(without_effect=old)
+    shown = cluster_json(a_cluster(spec=stored), {})["Spec"]
+    assert read_cluster(Reading(shown), stored) == stored
+    assert read_cluster(Reading({**shown, "TaskDefaults": {"LogDriver": {"Name": "x"}}}), stored) == stored
+    assert read_cluster(Reading({}), stored) == ClusterSpec()
+    assert len(cluster_warnings(stored)) == 2
+
+
+CLI_INIT: Json = {
+    "ListenAddr": "0.0.0.0:2377", "AdvertiseAddr": "", "DataPathAddr": "", "DataPathPort": 0, "ForceNewCluster": True,
+    "AutoLockManagers": False, "Availability": "", "DefaultAddrPool": None, "SubnetSize": 24,
+    "Spec": {"Labels": None, "Orchestration": {}, "Raft": {"ElectionTick": 0, "HeartbeatTick": 0}, "Dispatcher": {},
+             "CAConfig": {}, "TaskDefaults": {}, "EncryptionConfig": {"AutoLockManagers": False}},
+}  # fmt: skip
+
+
+def test_a_recovery_changes_only_the_settings_that_were_asked_for() -> None:
+    stored = ClusterSpec(task_history_retention_limit=9, autolock=True, labels={"a": "b"})
+    check_recovery(Reading(CLI_INIT))
+    assert read_recovered_cluster(Reading(CLI_INIT), stored) == stored
+    body = {**CLI_INIT, "AutoLockManagers": True, "Spec": {"Orchestration": {"TaskHistoryRetentionLimit": 0}}}
+    assert read_recovered_cluster(Reading(body), ClusterSpec()) == ClusterSpec(0, autolock=True)
+
+
+@pytest.mark.parametrize(
+    ("fields", "message"),
+    [
+        ({"DefaultAddrPool": ["10.9.0.0/16"]}, "DefaultAddrPool"),
+        ({"SubnetSize": 26}, "SubnetSize"),
+        ({"DataPathPort": 7789}, "DataPathPort"),
+        ({"Availability": "away"}, "Availability"),
+        ({"Spec": {"CAConfig": {"NodeCertExpiry": 1}}}, "certificates would expire"),
+    ],
+)
+def test_a_recovery_is_refused_before_it_starts_for_what_it_cannot_apply(fields: Json, message: str) -> None:
+    with pytest.raises(InvalidArgument, match=message):
+        check_recovery(Reading({**CLI_INIT, **fields}))
 
 
 @pytest.mark.parametrize("asked", [{"ForceRotate": 1}, {"SigningCAKey": "k"}])

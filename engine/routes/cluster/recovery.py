@@ -1,0 +1,83 @@
+"""`POST /swarm/init` with `ForceNewCluster` on a member: this manager goes on alone with the cluster's state.
+
+Every field is checked before anything changes. The settings are written once the manager leads again, as in dockerd.
+"""
+
+from typing import Any, Final
+
+from msgspec.structs import replace
+
+from pyswarm.engine.node import Node
+from pyswarm.engine.routes.cluster.managers import list_nodes, manager
+from pyswarm.engine.routes.cluster.places import places_of
+from pyswarm.proto.addresses import machine_addresses, with_port
+from pyswarm.proto.codec.docker.cluster.read_service import read_word
+from pyswarm.proto.codec.docker.cluster.reading import Reading
+from pyswarm.proto.codec.docker.cluster.swarm_json import check_recovery, read_recovered_cluster
+from pyswarm.proto.codec.docker.members import Members
+from pyswarm.proto.codec.messages import from_message, to_message
+from pyswarm.proto.data_path_options import data_path_address
+from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, SwarmError, Unavailable
+from pyswarm.proto.model import objects
+from pyswarm.proto.node_record import NodeRecord
+from pyswarm.proto.v1 import control_pb2 as pb
+from pyswarm.proto.v1 import types_pb2
+
+_QUORUM_SECONDS: Final = 5.0
+_DEFAULT_LISTEN_ADDRESSES: Final = ("", "0.0.0.0", "0.0.0.0:2377")
+"""What Docker's CLI and docker-py send when the user has given none."""
+
+
+async def force_new_cluster(node: Node, record: NodeRecord, body: Reading, *, timeout_seconds: float) -> str:
+    """Return the node's id. The cluster keeps the settings, and the node the addresses, that the request leaves out."""
+    check_recovery(body)
+    addresses = _addresses(body, record)
+    if await _has_quorum_with_others(node):
+        raise FailedPrecondition(
+            "the managers have a quorum: no new cluster is needed",
+            remedy="Take managers that are gone out with `docker node demote` and `docker node rm --force`.",
+        )
+    answer = await node.ask_supervisor("force-new-cluster", timeout_seconds=timeout_seconds, **addresses)
+    try:
+        await _apply_settings(node, answer["node_id"], body)
+    except SwarmError as error:
+        raise Unavailable(
+            f"the cluster is recovered, but its new settings were not all applied: {error.message}",
+            remedy="Set them with `docker swarm update` and `docker node update`.",
+        ) from error
+    return str(answer["node_id"])
+
+
+def _addresses(body: Reading, record: NodeRecord) -> dict[str, Any]:
+    addresses, current = machine_addresses(), with_port(record.listen_addr, record.port)
+    listen = current if body.text("ListenAddr") in _DEFAULT_LISTEN_ADDRESSES else body.text("ListenAddr")
+    wanted = Members({"ListenAddr": listen, "AdvertiseAddr": body.text("AdvertiseAddr")})
+    places = places_of(wanted, addresses, usual=record.advertise_addr)
+    if (places["listen_addr"], places["port"]) != (record.listen_addr, record.port):
+        raise InvalidArgument(
+            f"ListenAddr cannot be changed with ForceNewCluster: this node listens on {current}", remedy="Leave it out."
+        )
+    advertised = places["advertise_addr"] if body.text("AdvertiseAddr") else ""
+    return {"advertise_addr": advertised, **data_path_address(body.text("DataPathAddr"), addresses)}
+
+
+async def _has_quorum_with_others(node: Node) -> bool:
+    try:
+        async with manager(node) as control:
+            info = await control.GetInfo(pb.GetInfoRequest())
+            await control.GetCluster(pb.GetClusterRequest(), timeout=_QUORUM_SECONDS)
+    except Unavailable:
+        return False
+    return info.managers > 1
+
+
+async def _apply_settings(node: Node, node_id: str, body: Reading) -> None:
+    """The writes name no version: the new leader is still updating both objects, though not their specs."""
+    async with manager(node) as control:
+        stored = from_message(await control.GetCluster(pb.GetClusterRequest()), objects.Cluster).spec
+        if (spec := read_recovered_cluster(body, stored)) != stored:
+            await control.UpdateCluster(pb.UpdateClusterRequest(spec=to_message(spec, types_pb2.ClusterSpec)))
+        if body.text("Availability"):
+            own = from_message((await list_nodes(node, node_id)).nodes[0], objects.Node).spec
+            own = replace(own, availability=read_word(body, "Availability", own.availability))
+            await control.UpdateNode(pb.UpdateNodeRequest(id=node_id, spec=to_message(own, types_pb2.NodeSpec)))
