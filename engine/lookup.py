@@ -43,6 +43,10 @@ async def find_container(node: Node, name: str) -> pb.Container:
     return container
 
 
+async def find_container_id(node: Node, name: str) -> str:
+    return (await find_container(node, name)).id
+
+
 async def _find_task(node: Node, reference: str) -> "TaskMatch | None":
     if node.record() is None:
         return None

@@ -8,8 +8,10 @@ import asyncio
 import re
 import socket
 from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
+from pyswarm.proto.codec.docker.filters import Filters
 from pyswarm.proto.codec.name_resolution import container_candidate, is_slot_reference, resolve, service_in
 from pyswarm.proto.errors import InvalidArgument, NotFound, SwarmError
 from pyswarm.proto.v1 import runtime_pb2 as pb
@@ -22,6 +24,7 @@ MANAGER_TIMEOUT_SECONDS: Final = 2.0
 _ID: Final = re.compile(r"/?(?:[0-9a-z]{12,25}|[0-9a-f]{12,64})")
 """At least as much of an id as tables print."""
 
+FindId = Callable[[str], Awaitable[str]]
 FindTask = Callable[[str], Awaitable["TaskMatch | None"]]
 
 
@@ -58,6 +61,20 @@ async def lookup_container(
     if match.task.id not in by_id:
         raise TaskNotHere(reference, match)
     return by_id[match.task.id]
+
+
+async def resolve_bounds(filters: Filters, find_id: FindId) -> Filters:
+    """Replace the names in a list's `before` and `since` filters by ids. Raises NotFound."""
+    bounds = {key: [await find_id(name) for name in filters.values(key)] for key in ("before", "since")}
+    return Filters({**filters.given, **{key: tuple(ids) for key, ids in bounds.items() if ids}})
+
+
+async def add_current_ids(filters: Filters, key: str, find_id: FindId) -> Filters:
+    """Add to an event filter the ids that its task names stand for now: an event lacks some spellings of them."""
+    for reference in filter(service_in, filters.values(key)):
+        with suppress(NotFound, InvalidArgument):  # it may be gone or still to come, and match events by name
+            filters = filters.adding(key, await find_id(reference))
+    return filters
 
 
 async def _ask_managers(reference: str, find_task: FindTask) -> "TaskMatch | None":

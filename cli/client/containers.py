@@ -17,7 +17,7 @@ from pyswarm.proto.codec.name_resolution import (
     named_candidate,
     resolve,
 )
-from pyswarm.proto.container_lookup import lookup_container
+from pyswarm.proto.container_lookup import lookup_container, resolve_bounds
 from pyswarm.proto.errors import NotFound
 from pyswarm.proto.rpc.patience import patiently
 from pyswarm.proto.v1 import local_pb2, runtime_pb2_grpc, types_pb2
@@ -44,7 +44,7 @@ class ContainersClient:
 
     async def listed(self, filters: Filters | None = None, *, with_stopped: bool = True) -> list[StoredContainer]:
         """Return those that match, with what the worker knows of them: ports, and who is about to be restarted."""
-        filters = filters or Filters()
+        filters = await resolve_bounds(filters or Filters(), self.find)
         containers, images = await self.snapshot(filters)
         matching = container_list.chosen(containers, images, filters, every=with_stopped)
         return [_container(each.container, each.own if each.is_own else None) for each in matching]

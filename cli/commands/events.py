@@ -6,9 +6,10 @@ from functools import partial
 
 import click
 
-from pyswarm.cli.client.control import connect
+from pyswarm.cli.client.control import ControlClient, connect
 from pyswarm.cli.client.event_following import follow_events
 from pyswarm.cli.client.run import run
+from pyswarm.cli.client.task_lookup import one_task
 from pyswarm.cli.commands.shared import (
     echo_event,
     event_bounds_options,
@@ -28,6 +29,7 @@ from pyswarm.proto.codec.name_resolution import (
     any_refers_to,
     named_candidate,
 )
+from pyswarm.proto.container_lookup import add_current_ids
 from pyswarm.proto.v1 import control_pb2 as pb
 
 _BY_TYPE = ("node", "service", "network", "secret", "config", "stack", "task")
@@ -56,6 +58,7 @@ async def _tell(settings: Settings, *, since: float, until: float, wanted: Filte
     async with connect(settings) as client:
         ask = partial(client.events, until=until, kinds=wanted.values("type"))
         now = SYSTEM_CLOCK.now()
+        wanted = await add_current_ids(wanted, "task", partial(_task_id, client))
         stream = follow_events(lambda at: ask(since=at), since=since, now=now, is_event=lambda event: bool(event.type))
         try:
             # One that lies in the past is the manager's to keep: it knows when it has told everything.
@@ -67,6 +70,10 @@ async def _tell(settings: Settings, *, since: float, until: float, wanted: Filte
                         echo_event(cluster_event_json(event) | {"Index": event.index}, event.at, format_)
         except TimeoutError:
             pass  # `until` has come
+
+
+async def _task_id(client: ControlClient, reference: str) -> str:
+    return (await one_task(client, reference)).tasks[0].id
 
 
 def _warn_of_a_gap(remembered_since: float, since: float) -> None:

@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import Mapping
 from contextlib import suppress
+from functools import partial
 from typing import Any
 
 import msgspec
@@ -11,6 +12,7 @@ from msgspec.structs import replace
 from pyswarm.engine.http.answers import JSON, Answer, Whole, empty, json_answer
 from pyswarm.engine.http.request import Request
 from pyswarm.engine.http.router import Routes
+from pyswarm.engine.lookup import find_container_id
 from pyswarm.engine.node import FOR_EVER_SECONDS, Node
 from pyswarm.engine.routes.containers_life import kernel_warnings, own_or_tasks
 from pyswarm.engine.routes.images_found import image_named
@@ -29,6 +31,7 @@ from pyswarm.proto.codec.docker.prune import (
     select_containers,
 )
 from pyswarm.proto.codec.messages import to_message
+from pyswarm.proto.container_lookup import resolve_bounds
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, NotFound
 from pyswarm.proto.v1 import local_pb2
 from pyswarm.proto.v1 import runtime_pb2 as pb
@@ -62,7 +65,7 @@ async def create(request: Request) -> Answer:
 async def listed(request: Request) -> Answer:
     filters = request.filters(*container_list.FILTERS)
     bounds = {key: (request.text(key),) for key in ("before", "since") if request.text(key)}
-    filters = Filters({**filters.given, **bounds})
+    filters = await resolve_bounds(Filters({**filters.given, **bounds}), partial(find_container_id, request.node))
     limit, with_sizes = max(request.whole("limit") or 0, 0), request.flag("size")
     containers, images = await everything(request.node, with_sizes=with_sizes)
     found = container_list.chosen(containers, images, filters, every=request.flag("all") or limit > 0)[: limit or None]

@@ -3,15 +3,18 @@
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator
 from contextlib import aclosing
+from functools import partial
 from typing import Any, Final
 
 from pyswarm.engine.http.answers import JSON, Answer, Streamed, WhenGone, json_line
 from pyswarm.engine.http.request import Request
 from pyswarm.engine.http.router import Routes
+from pyswarm.engine.lookup import find_container_id
 from pyswarm.engine.node import Node
 from pyswarm.engine.routes.cluster.facts import cluster_events
 from pyswarm.proto.clock import SYSTEM_CLOCK
 from pyswarm.proto.codec.docker.events import FILTERS, event_json, passes
+from pyswarm.proto.container_lookup import add_current_ids
 from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.v1 import runtime_pb2 as pb
 
@@ -33,6 +36,7 @@ async def events(request: Request) -> Answer:
     # Docker takes `since=0` for the beginning of time, and `until` alone for all before it; to the daemons 0 is now.
     if request.text("since") or until:
         since = max(since, 1.0)
+    filters = await add_current_ids(filters, "container", partial(find_container_id, node))
     is_past = bool(until) and until <= now
     waiting: asyncio.Queue[Event | None] = asyncio.Queue(_WAITING_MAX)
 

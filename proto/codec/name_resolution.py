@@ -41,7 +41,7 @@ class Candidate(NamedTuple):
     nodes: tuple[str, ...] = ()
     """These three hold every spelling of the task's service, slot and node."""
     other_slots: tuple[str, ...] = ()
-    """Spellings of the slot that count only when part of the task's id follows."""
+    """A job's slot in the other numbering (see `task_candidate`), which counts when `slots` match nothing."""
     rank: tuple[float, ...] = ()
     """The task with the highest rank in a slot is its current one."""
 
@@ -148,7 +148,8 @@ def _matches_by_precedence(reference: str, candidates: Sequence[Candidate]) -> I
 
 def _in_slot(reference: str, candidates: Sequence[Candidate]) -> list[Candidate]:
     service, slot, node = _split(reference)
-    return [each for each in _of_service(service, node, candidates) if slot in each.slots]
+    tasks = list(_of_service(service, node, candidates))
+    return [each for each in tasks if slot in each.slots] or [each for each in tasks if slot in each.other_slots]
 
 
 def _with_task_prefix(reference: str, candidates: Sequence[Candidate]) -> list[Candidate]:

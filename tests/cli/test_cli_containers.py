@@ -408,7 +408,7 @@ def test_ls_shows_what_containers_take_up_and_finds_those_of_a_volume(pyswarm: A
     for volume in ("data", "/data"):
         assert pyswarm.ok(*shown, "--filter", f"volume={volume}") == "db 0B data\n"
     assert "SIZE" in pyswarm.ok("ps", "-s").splitlines()[0]
-    assert "No such container: nope" in pyswarm.fails("ps", "--filter", "since=nope")
+    assert "no such container: nope" in pyswarm.fails("ps", "--filter", "since=nope")
 
 
 def test_inspect_tells_what_a_container_has_from_its_image(pyswarm: Any, runtime: FakeRuntime) -> None:

@@ -15,6 +15,7 @@ from pyswarm.cli.noun import Command
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.proto.clock import SYSTEM_CLOCK
 from pyswarm.proto.codec.docker.events import event_json, passes
+from pyswarm.proto.container_lookup import add_current_ids
 from pyswarm.proto.v1 import runtime_pb2 as pb
 
 _FILTERS = ("event", "container", "image", "label")
@@ -37,9 +38,10 @@ def events(settings: Settings, since: str, until: str, filters: Sequence[str], f
 
     async def tell() -> None:
         async with connect_containers(settings) as client:
+            resolved = await add_current_ids(wanted, "container", client.find)
             ask = partial(client.events, until=ends)
             async for event in follow_events(lambda since: ask(since=since), since=begins, now=now):
-                if passes(event_json(event), wanted):
+                if passes(event_json(event), resolved):
                     echo_event(_event_row(event), event.at, format_)
 
     run(tell())
