@@ -21,6 +21,7 @@ from pyswarm.proto.codec.docker.frames import STDERR, STDOUT
 from pyswarm.proto.codec.docker.members import Members
 from pyswarm.proto.codec.docker.shown_ids import shown_id
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, Unavailable
+from pyswarm.proto.printable import escape_message
 from pyswarm.proto.v1 import runtime_pb2 as pb
 
 routes = Routes()
@@ -152,14 +153,14 @@ async def _begin(node: Node, made: Exec) -> str:
         made.call, made.exit_code = None, _CANNOT_EXECUTE
         # Such as a user that the image lacks. Of a status, a client that wants to hijack shows only the number.
         if isinstance(error, InvalidArgument):
-            return error.message
+            return escape_message(error.message)
         raise
     made.pid = first.pid
     if not first.HasField("end"):
         return ""
     call.close()
     made.call, made.exit_code = None, first.end.exit_code
-    return f"OCI runtime exec failed: {failed_start(first.end.error)[0]}"
+    return f"OCI runtime exec failed: {escape_message(failed_start(first.end.error)[0])}"
 
 
 async def _follow(made: Exec, relay: Relay) -> None:

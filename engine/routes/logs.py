@@ -15,6 +15,7 @@ from pyswarm.proto.codec.docker.frames import STDERR, STDOUT, log_bytes
 from pyswarm.proto.codec.log_settings import READABLE
 from pyswarm.proto.codec.units import whole_number
 from pyswarm.proto.errors import InvalidArgument, Unavailable
+from pyswarm.proto.printable import escape_message
 from pyswarm.proto.v1 import local_pb2
 from pyswarm.proto.v1 import runtime_pb2 as pb
 
@@ -78,7 +79,7 @@ async def wait(request: Request) -> Answer:
 
 
 def _result(exit_code: int, error: str) -> bytes:
-    return json_line({"Error": {"Message": error} if error else None, "StatusCode": exit_code})
+    return json_line({"Error": {"Message": escape_message(error)} if error else None, "StatusCode": exit_code})
 
 
 async def _ends(

@@ -24,10 +24,11 @@ from pyswarm.cli.view.why import explanation_text
 from pyswarm.engine.http.failures import words_of
 from pyswarm.proto import log
 from pyswarm.proto.codec.docker.cluster.answers import TaskAnswers, node_answer
+from pyswarm.proto.codec.docker.top import top_json
 from pyswarm.proto.errors import Unavailable
 from pyswarm.proto.model.objects import TaskStatus
 from pyswarm.proto.model.states import TaskState
-from pyswarm.proto.v1 import control_pb2, types_pb2
+from pyswarm.proto.v1 import control_pb2, runtime_pb2, types_pb2
 
 HOSTILE = "a\x1b]0;title\x07\x1b[2J\x00\x08\x7f\x85\x9b\u202e\u2066\u2028\rb\tc\nFORGED é"
 ROW = {"ID": HOSTILE, "Labels": {HOSTILE: [HOSTILE]}}
@@ -130,6 +131,8 @@ def test_the_error_fields_of_dockers_api_are_escaped() -> None:
     assert_safe(words_of(Unavailable(HOSTILE)))
     assert_safe(TaskAnswers({}, {}, {}).of(task)["Status"]["Err"])
     assert_safe(node_answer(node, {})["Status"]["Message"])
+    processes = runtime_pb2.TopContainerResponse(processes=[runtime_pb2.ProcessRow(command=HOSTILE)])
+    assert_safe(top_json(processes, "", 0)["Processes"][0][-1])
 
 
 def test_daemon_logs_are_escaped(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -8,6 +8,7 @@ from pyswarm.engine.node import Node
 from pyswarm.proto.clock import SYSTEM_CLOCK
 from pyswarm.proto.codec.docker.events import cluster_event_json
 from pyswarm.proto.errors import Locked, NotAManager, SwarmError, Unavailable
+from pyswarm.proto.printable import escape_message
 
 Json = dict[str, Any]
 
@@ -44,7 +45,9 @@ async def swarm_info(node: Node) -> tuple[Json, list[str]]:
     except Locked as error:
         return found | {"LocalNodeState": "locked", "ControlAvailable": False, "Error": error.message}, []
     except SwarmError as error:
-        return found | {"Error": error.message} | ({} if found["NodeID"] else {"LocalNodeState": "error"}), []
+        return found | {"Error": escape_message(error.message)} | (
+            {} if found["NodeID"] else {"LocalNodeState": "error"}
+        ), []
 
 
 async def _add_cluster(node: Node, found: Json) -> list[str]:

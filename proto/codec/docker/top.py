@@ -8,6 +8,7 @@ from datetime import UTC, datetime
 from typing import Any, Final, NamedTuple
 
 from pyswarm.proto.errors import InvalidArgument
+from pyswarm.proto.printable import escape_line
 from pyswarm.proto.v1 import runtime_pb2 as pb
 
 COLUMNS_MAX: Final = 100
@@ -83,13 +84,13 @@ _CHOOSING: Final = "aAxew"
 
 
 def top_json(processes: pb.TopContainerResponse, ps_args: str, now: float) -> dict[str, Any]:
-    """Raises InvalidArgument."""
+    """Control characters are escaped, as `ps` hides them under dockerd. Raises InvalidArgument."""
     columns = [_column(each) for each in _wanted(ps_args or "-ef")]
     if len(columns) > COLUMNS_MAX:
         raise InvalidArgument(f"ps: more than {COLUMNS_MAX} columns")
     rows = [_Row(each, now, processes.machine_memory_bytes) for each in processes.processes]
     return {
-        "Processes": [[str(value(row)) for _, value in columns] for row in rows],
+        "Processes": [[escape_line(str(value(row))) for _, value in columns] for row in rows],
         "Titles": [title for title, _ in columns],
     }
 
