@@ -105,13 +105,18 @@ def build_image(files: Mapping[str, bytes | str], config: Mapping[str, Any]) -> 
                 entry.size = len(content)
                 entry.mode = 0o755 if name.startswith("bin/") or name.endswith(".sh") else 0o644
                 tar.addfile(entry, io.BytesIO(content))
-    layer = gzip.compress(raw.getvalue(), mtime=0)
+    return image_of_layer(raw.getvalue(), config)
+
+
+def image_of_layer(archive: bytes, config: Mapping[str, Any], *, compression_level: int = 9) -> Image:
+    """Return the image whose only layer is this uncompressed tar archive."""
+    layer = gzip.compress(archive, compression_level, mtime=0)
     document = {
         "created": "2026-01-01T00:00:00Z",
         "architecture": ARCHITECTURES.get(platform.machine(), platform.machine()),
         "os": "linux",
         "config": dict(config),
-        "rootfs": {"type": "layers", "diff_ids": [_digest(raw.getvalue())]},
+        "rootfs": {"type": "layers", "diff_ids": [_digest(archive)]},
     }
     config_bytes = json.dumps(document, sort_keys=True).encode()
     manifest = {
