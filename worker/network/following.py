@@ -11,7 +11,9 @@ from contextlib import suppress
 from pyswarm.proto.errors import SwarmError
 from pyswarm.proto.log import get_logger
 from pyswarm.proto.model.networks import NetworkTrouble
+from pyswarm.worker.network.backend_filter import BackendFilter
 from pyswarm.worker.network.held_back import HeldBack
+from pyswarm.worker.network.path.rounds import Way
 from pyswarm.worker.network.view_file import ViewFile
 from pyswarm.worker.network.views import Changes, Follower, News, Views, after, as_news
 
@@ -26,7 +28,10 @@ NEWS_WAITING_MAX = 1_000
 
 
 class Following:
-    """`views` are those that the followers were last given, in their order. A node without a cluster has no `file`."""
+    """`views` are those that the followers were last given, in their order. A node without a cluster has no `file`.
+
+    The followers get them through a `BackendFilter`; `views` and the file keep what the managers sent.
+    """
 
     def __init__(self, file: ViewFile | None, followers: Sequence[Follower]) -> None:
         self.views = Views()
@@ -42,6 +47,8 @@ class Following:
         self._held_back = HeldBack()
         self._one_at_a_time = asyncio.Lock()
         self._was_cut_off = False
+        self._backend_filter = BackendFilter(self.views)
+        self._unreachable: frozenset[Way] = frozenset()
 
     async def start(self, own: News | None = None) -> None:
         """Have the followers compare what there is with what the node was last told, and with its `own` networks."""
@@ -50,6 +57,7 @@ class Following:
             self._held_back.admit(own, Views())
             views, _ = after(Views(), [*self._held_back.sift([as_news(views)], views), own])
         self.views = self._newest = views
+        self._backend_filter = BackendFilter(views)
         for follower in self._followers:
             await self._attempt(follower, follower.converge(self.views))
 
@@ -59,6 +67,12 @@ class Following:
             self._waiting = [as_news(after(self._newest, self._waiting)[0])]
         self._taken += 1
         self._has_news.set()
+
+    def set_unreachable(self, ways: frozenset[Way]) -> None:
+        """Have the followers skip the backends behind these ways, for services that have others."""
+        if ways != self._unreachable:
+            self._unreachable = ways
+            self._has_news.set()
 
     async def in_force(self) -> None:
         """Return once all news that were taken so far have been followed, as far as they can be."""
@@ -116,7 +130,7 @@ class Following:
         if is_news and kept and self._file is not None:
             self._file.add(kept, views)
         try:
-            await self._hand_on(views, changes)
+            await self._hand_on(*self._backend_filter.apply(views, changes, self._unreachable))
         except asyncio.CancelledError:
             self._was_cut_off = True
             raise

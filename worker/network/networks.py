@@ -29,6 +29,7 @@ from pyswarm.worker.network.own.presence import arrivals, shadowing
 from pyswarm.worker.network.own_name import lead_ports_to
 from pyswarm.worker.network.path.guard import Guard
 from pyswarm.worker.network.path.lookout import Lookout
+from pyswarm.worker.network.path.rounds import Tunnel, Way
 from pyswarm.worker.network.view_file import ViewFile
 from pyswarm.worker.network.views import News, Views
 from pyswarm.worker.network.wiring import Place, Wish, gateway_link, is_shut_in, link_name
@@ -68,7 +69,7 @@ class Networks:
         self._overlay = Overlay(paths, data_path)
         self._names = Names(paths)
         self._guard = Guard(data_path)
-        self._lookout = Lookout(paths, data_path, on_reached=self._machine.count_reached)
+        self._lookout = Lookout(paths, data_path, on_reached=self._machine.count_reached, on_unreachable=self._avoid)
         self._file = ViewFile(paths.network_views_file)
         self._wishes: dict[str, Wish] = {}
         self._connected = Connected(self._machine, self._overlay, self._names, self._wishes)
@@ -136,13 +137,13 @@ class Networks:
         return (*self._following.troubles(), *self._machine.troubles(), *shadowed, *self._lookout.troubles())
 
     def conditions(self) -> tuple[NodeCondition, ...]:
-        """Return NetworkUnavailable while a part of the network cannot be set up or restored. Does no I/O.
+        """Return NetworkUnavailable while a part of the network cannot be set up or restored, or no peer answers.
 
-        A single failed attempt is enough, so the caller debounces the result.
+        Does no I/O. A single failed attempt is enough, so the caller debounces the result.
         """
         parts = (self._guard, self._overlay, self._machine, self._names)
         repairs = (failure for part in parts for failure in part.failures.current())
-        return network_conditions([*self._following.failures(), *repairs])
+        return network_conditions([*self._following.failures(), *repairs, *self._lookout.isolation()])
 
     # -- containers
 
@@ -262,6 +263,11 @@ class Networks:
         """Let go of the kernel's doors; what was set up stays."""
         for part in (self._lookout, self._names, self._overlay, self._guard, self._machine):
             await part.close()
+
+    async def _avoid(self, unreachable: frozenset[Way]) -> None:
+        in_mesh = frozenset(way for way in unreachable if way.tunnel is Tunnel.MESH)
+        self._following.set_unreachable(unreachable - in_mesh)
+        await self._machine.set_unreachable(frozenset(way.number for way in in_mesh))
 
     def _refuse_allocated(self, ports: Ports) -> None:
         wanted = {(protocol, number) for protocol, number, _ in ports}

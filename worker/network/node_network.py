@@ -217,6 +217,11 @@ class NodeNetwork:
         if self._is_started:
             await self._run(lambda: self._side.mesh.count_reached(reached))
 
+    async def set_unreachable(self, nodes: frozenset[int]) -> None:
+        """Have the mesh skip these peers for the ports that are also served elsewhere."""
+        if self._is_started:
+            await self._run(lambda: self._side.mesh.set_unreachable(nodes))
+
     def troubles(self) -> tuple[NetworkTrouble, ...]:
         """Return what keeps this node from answering on the published ports of others."""
         return self._side.mesh.troubles if self._is_started else ()

@@ -69,12 +69,16 @@ class Turn(NamedTuple, Generic[V]):
 
 
 class ViewChange(Struct, frozen=True):
-    """What differs of one network. One that came or went has all that it holds among the turns."""
+    """What differs of one network. One that came or went has all that it holds among the turns.
+
+    `unreachable` are the addresses that stop serving here because this node cannot reach them (backend_filter.py).
+    """
 
     id: str
     settings: Turn[NetworkSettings]
     endpoints: tuple[Turn[Endpoint], ...] = ()
     services: tuple[Turn[NetworkService], ...] = ()
+    unreachable: tuple[str, ...] = ()
 
 
 class Changes(Struct, frozen=True):

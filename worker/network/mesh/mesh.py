@@ -61,6 +61,7 @@ class Mesh:
         self._in_force: tuple[Picture, Shape] | None = None
         self._is_in_doubt = False
         self._reached: frozenset[int] | None = None
+        self._unreachable: frozenset[int] = frozenset()
 
     def converge(self, views: Views) -> None:
         """Compare all there is with `views` and do what differs, interrupting nobody."""
@@ -69,6 +70,7 @@ class Mesh:
             picture = Picture(views.place, self._data_path, can_ipv6=routing_switches.has_ipv6())
             if self._reached is not None:
                 picture.count_reached(self._reached)
+            picture.set_unreachable(self._unreachable)
             listed = dumps.tables()
             is_there = self._device.is_there() or any(table in listed for table in rules.TABLES)
             if self._data_path.address and 0 < views.place.number <= NUMBER_MAX:
@@ -116,6 +118,20 @@ class Mesh:
                 self._run(picture.slots.script())
         except (SwarmError, OSError) as error:
             log.warning("the routing mesh cannot heed which nodes answer now", reason=str(error))
+
+    def set_unreachable(self, nodes: frozenset[int]) -> None:
+        """Skip these peers for the ports that are also served elsewhere. Fails as `count_own`."""
+        self._unreachable = nodes
+        if self._in_force is None or self._is_in_doubt:
+            return
+        picture, _ = self._in_force
+        try:
+            with self._changing():
+                affected_ports = picture.set_unreachable(nodes)
+                self._run(picture.slots.script())
+                self._handed.mend(picture, affected_ports)
+        except (SwarmError, OSError) as error:
+            log.warning("failed to take unreachable nodes out of the routing mesh", reason=str(error))
 
     def invalidate(self) -> None:
         """Make the next call compare everything and rewrite the tables."""

@@ -2,7 +2,8 @@
 
 The tasks of other nodes count as the managers tell them; this node's own count while their ports are open here.
 A port that this node serves itself is dealt only to peers that are known to be reached: a firewall that keeps the
-tunnel shut must not cost connections that need no tunnel.
+tunnel shut must not cost connections that need no tunnel. A peer that is known to be unreachable is skipped
+for every port that another node serves.
 """
 
 from collections import Counter
@@ -54,6 +55,9 @@ class Picture:
         """The peers that have answered through the tunnel; None where nobody asks them."""
         self._holders: dict[tuple[str, int], set[int]] = {}
         """By protocol and port, the nodes with a share."""
+        self._unreachable: frozenset[int] = frozenset()
+        self._reachable_holders: dict[Port, set[int]] = {}
+        """The other nodes that have tasks for a port and are not unreachable; never an empty set."""
 
     @property
     def has_ipv6(self) -> bool:
@@ -90,8 +94,8 @@ class Picture:
             return
         had = self.slots.tasks(port, self.place.number)
         self.slots.put(port, self.place.number, tasks)
-        if self._reached is not None and bool(had) != bool(tasks):
-            for node in sorted(self._holders.get((port.protocol, port.number), set()) - self._reached):
+        if bool(had) != bool(tasks):
+            for node in sorted(filter(self._is_doubted, self._holders.get((port.protocol, port.number), ()))):
                 self._settle(port.protocol, port.number, node, _no_difference())
 
     def count_reached(self, reached: frozenset[int]) -> None:
@@ -100,6 +104,14 @@ class Picture:
         for node in sorted(self._shares if before is None else before ^ reached):
             for protocol, port in self._shares.get(node, ()):
                 self._settle(protocol, port, node, _no_difference())
+
+    def set_unreachable(self, nodes: frozenset[int]) -> set[Port]:
+        """Skip these peers where possible. Return the ports whose flows may have to move (`is_astray`)."""
+        before, self._unreachable = self._unreachable, nodes
+        keys = sorted((key, node) for node in before ^ nodes for key in self._shares.get(node, ()))
+        for (protocol, port), node in keys:
+            self._settle(protocol, port, node, _no_difference())
+        return {Port(family, *key) for key, _ in keys for family in self._families}
 
     def leave_out(self, listened_on: Collection[tuple[str, int]]) -> set[Port]:
         """Leave these ports to the machine's processes, and no others; return those of which that is news."""
@@ -111,7 +123,7 @@ class Picture:
         """Whether what was handed to a node is to be dealt anew. A connection stays while the node is there."""
         if self.slots.is_dealt(port) and self.slots.tasks(port, node):
             return False
-        if self._is_passed_over(port, node) and self._tasks_of(port, node):
+        if node not in self._unreachable and self._is_passed_over(port, node) and self._tasks_of(port, node):
             return False
         peer = self.peers.get(node)
         return not is_connected or peer is None or peer.is_down
@@ -171,18 +183,35 @@ class Picture:
             return
         for family in self._families:
             port = Port(family, protocol, number)
-            tasks = self._tasks_of(port, node)
-            if self._is_passed_over(port, node):
-                if not tasks:
-                    found.given_up.add(port)  # it may have been handed something before it was passed over
-                tasks = 0
-            if tasks == self.slots.tasks(port, node):
-                continue
+            had_reachable = port in self._reachable_holders
+            self._count_reachable(port, node)
+            self._put_slots(port, node, found)
+            if had_reachable != (port in self._reachable_holders):
+                for other in sorted(self._unreachable & self._holders.get((protocol, number), set())):
+                    self._put_slots(port, other, found)
+
+    def _count_reachable(self, port: Port, node: int) -> None:
+        holders = self._reachable_holders.setdefault(port, set())
+        if node not in self._unreachable and self._tasks_of(port, node):
+            holders.add(node)
+        else:
+            holders.discard(node)
+        if not holders:
+            del self._reachable_holders[port]
+
+    def _put_slots(self, port: Port, node: int, found: Difference) -> None:
+        tasks = self._tasks_of(port, node)
+        if self._is_passed_over(port, node):
             if not tasks:
-                found.given_up.add(port)
-            elif not self.slots.has_others(port):
-                found.begun.add(port)
-            self.slots.put(port, node, tasks)
+                found.given_up.add(port)  # it may have been handed something before it was passed over
+            tasks = 0
+        if tasks == self.slots.tasks(port, node):
+            return
+        if not tasks:
+            found.given_up.add(port)
+        elif not self.slots.has_others(port):
+            found.begun.add(port)
+        self.slots.put(port, node, tasks)
 
     def _tasks_of(self, port: Port, node: int) -> int:
         """Return how many tasks another node has for a port, if the tunnel can lead there."""
@@ -190,8 +219,12 @@ class Picture:
         return share.tasks if share is not None and (port.family == IPV4 or share.has_ipv6) else 0
 
     def _is_passed_over(self, port: Port, node: int) -> bool:
-        is_doubted = self._reached is not None and node not in self._reached
-        return is_doubted and self.slots.tasks(port, self.place.number) > 0
+        if node in self._unreachable and port in self._reachable_holders:
+            return True
+        return self._is_doubted(node) and self.slots.tasks(port, self.place.number) > 0
+
+    def _is_doubted(self, node: int) -> bool:
+        return node in self._unreachable or (self._reached is not None and node not in self._reached)
 
 
 def _no_difference() -> Difference:

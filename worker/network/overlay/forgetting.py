@@ -15,11 +15,14 @@ from pyswarm.worker.network.views import ViewChange
 def gone_backends(changes: Iterable[ViewChange]) -> tuple[set[str], set[str]]:
     """Return the addresses of services' endpoints that are gone, and of those among them that were lost.
 
-    One that was lost has served to the last, and has not closed its TCP connections.
+    One that was lost has served to the last, and has not closed its TCP connections. One that is only
+    unreachable counts as gone, so UDP flows move on, but not as lost: its TCP connections may outlast the outage.
     """
     gone: set[str] = set()
     lost: set[str] = set()
     for change in changes:
+        if (settings := change.settings.new) is not None:
+            gone.update(each for address in change.unreachable for each in with_twin(address, settings))
         for old, new in change.endpoints:
             if old is None or change.settings.old is None or not old.service_id:
                 continue

@@ -5,9 +5,12 @@ from typing import NamedTuple
 
 from pyswarm.proto.model.network_views import Peer
 from pyswarm.proto.model.networks import MTU_OPTION, NetworkTrouble
-from pyswarm.worker.network.path.rounds import Target, Tunnel, Verdict
+from pyswarm.worker.network.path.rounds import Target, Tunnel, Verdict, Way
 
 _NAMED_MAX = 3
+
+_PEERS_FOR_ISOLATION = 2
+"""With a single peer, probes cannot tell which of the two nodes is at fault."""
 
 
 class Fault(NamedTuple):
@@ -27,6 +30,18 @@ def troubles_of(faults: Iterable[Fault], *, own: Peer, port: int) -> list[Networ
         _trouble(found, own, its_port) if verdict else _other_family(found, own)
         for (its_port, verdict), found in sorted(alike.items())
     ]
+
+
+def isolation_of(probed: Collection[Way], silent: Collection[Way], *, port: int) -> list[NetworkTrouble]:
+    """Return a problem for each UDP port on which this node has several peers and reaches none of them."""
+    problems = []
+    for is_encrypted in (False, True):
+        ways = [way for way in probed if (way.tunnel is Tunnel.ENCRYPTED) == is_encrypted]
+        peer_count, its_port = len({way.number for way in ways}), port + is_encrypted
+        if peer_count >= _PEERS_FOR_ISOLATION and all(way in silent for way in ways):
+            # No count: the message is stored in Raft, and should not change whenever a peer comes or goes.
+            problems.append(NetworkTrouble(f"this node reaches none of its peers on udp {its_port}", _open(its_port)))
+    return problems
 
 
 def without_offload(own: Peer, devices: Collection[str]) -> NetworkTrouble:

@@ -7,7 +7,7 @@ kernel compute them for that tunnel. That costs much throughput, so it is undone
 import asyncio
 import errno
 import socket
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from functools import partial
@@ -22,6 +22,7 @@ from pyswarm.worker.network.looking import keep_looking
 from pyswarm.worker.network.path import findings
 from pyswarm.worker.network.path.findings import Fault
 from pyswarm.worker.network.path.probes import Probe
+from pyswarm.worker.network.path.reachability import Reachability
 from pyswarm.worker.network.path.rounds import Rounds, Tunnel, Verdict, Way, changes_ways, tunnels_of, ways_of
 from pyswarm.worker.network.path.taps import Tap, tap
 from pyswarm.worker.network.views import Changes, Views
@@ -29,6 +30,8 @@ from pyswarm.worker.network.views import Changes, Views
 log = get_logger(__name__)
 
 LOOK_SECONDS = 1.0
+
+_LOGGED_MAX = 10
 
 _LOST = (errno.EAGAIN, errno.ENOBUFS)
 """Refusals that concern one frame. After any other the tunnel is tapped anew."""
@@ -38,6 +41,7 @@ class Lookout:
     """Made in the machine's network namespace.
 
     `on_reached` is told the numbers of the peers to which the mesh's tunnel is open, whenever they are others.
+    `on_unreachable` gets the ways that new connections should avoid, whenever that set changes.
     """
 
     def __init__(
@@ -46,10 +50,15 @@ class Lookout:
         data_path: DataPath,
         *,
         on_reached: Callable[[frozenset[int]], Awaitable[None]] | None = None,
+        on_unreachable: Callable[[frozenset[Way]], Awaitable[None]] | None = None,
         clock: Clock = SYSTEM_CLOCK,
     ) -> None:
         self._on_reached = on_reached
         self._reached: frozenset[int] = frozenset()
+        self._on_unreachable = on_unreachable
+        self._reachability = Reachability()
+        self._unreachable: frozenset[Way] = frozenset()
+        self._isolation: tuple[NetworkTrouble, ...] = ()
         self._paths = paths
         self._data_path = data_path
         self._clock = clock
@@ -93,6 +102,7 @@ class Lookout:
             self._has_news.clear()
             self._tunnels = tunnels_of(self._views)
             self._rounds.want(ways_of(self._views, self._data_path), self._clock.monotonic())
+            self._reachability.retain(self._rounds.ways())
         async with self._tapping:
             await self._tap_tunnels()
             for tunnel in list(self._taps):
@@ -100,6 +110,7 @@ class Lookout:
                 await self._mend_checksums(tunnel)
         now = self._clock.monotonic()
         for way, kinds in self._rounds.attempts(now):
+            self._reachability.record_probe(way)
             if way.tunnel not in self._taps:
                 # The peer is not to blame, and whoever cannot make the tunnel says why.
                 self._rounds.begin_anew(way, now + LOOK_SECONDS)
@@ -110,9 +121,14 @@ class Lookout:
         if self._on_reached is not None and self._rounds.reached_in_mesh != self._reached:
             self._reached = frozenset(self._rounds.reached_in_mesh)
             await self._on_reached(self._reached)
+        await self._report_reachability()
 
     def troubles(self) -> tuple[NetworkTrouble, ...]:
         return self._troubles
+
+    def isolation(self) -> tuple[NetworkTrouble, ...]:
+        """Return why this node's own data path counts as broken; empty while it reaches any peer."""
+        return self._isolation
 
     async def remove_everything(self) -> None:
         await self.converge(Views())
@@ -174,11 +190,31 @@ class Lookout:
                 continue
             if probe.is_answer:
                 self._rounds.answered(Way(tunnel, probe.sender), probe.kind, self._clock.monotonic())
+                self._reachability.record_answer(Way(tunnel, probe.sender))
             else:
                 self._rounds.heard(Way(tunnel, probe.sender))
                 self._send(tunnel, probe.answer())
 
     # -- what follows from the verdicts
+
+    async def _report_reachability(self) -> None:
+        silent, port = self._reachability.silent, self._views.place.port
+        self._isolation = tuple(findings.isolation_of(self._rounds.ways(), silent, port=port)) if silent else ()
+        # A way that loses large or offloaded packets answers small probes, but connections hang on it too.
+        unreachable = frozenset((*self._reachability.unreachable, *self._rounds.faults))
+        if unreachable == self._unreachable:
+            return
+        if lost := unreachable - self._unreachable:
+            log.warning("new connections avoid unreachable nodes where possible", nodes=self._describe(lost))
+        if recovered := [way for way in self._unreachable - unreachable if self._rounds.has(way)]:
+            log.info("nodes are reachable again", nodes=self._describe(recovered))
+        if self._on_unreachable is not None:
+            await self._on_unreachable(unreachable)
+        self._unreachable = unreachable
+
+    def _describe(self, ways: Iterable[Way]) -> str:
+        names = sorted(f"{self._rounds.target_of(way).peer.hostname} ({way.tunnel.name.lower()})" for way in ways)
+        return ", ".join(names[:_LOGGED_MAX]) + (" and more" if len(names) > _LOGGED_MAX else "")
 
     async def _mend_checksums(self, tunnel: Tunnel) -> None:
         spoilt = [way for way, v in self._rounds.faults.items() if way.tunnel is tunnel and v is Verdict.CHECKSUMS]

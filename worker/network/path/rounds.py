@@ -6,7 +6,7 @@ silent node, which has left the views by then, and the time that a peer takes to
 """
 
 import heapq
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from enum import Enum, IntEnum, auto
 from itertools import count
@@ -19,7 +19,9 @@ from pyswarm.worker.network.data_path import ENCRYPTED_VNI, MESH_VNI, OVERLAY_VN
 from pyswarm.worker.network.path.probes import Kind
 from pyswarm.worker.network.views import Changes, View, Views
 
-ROUND_SECONDS = 30.0
+ROUND_SECONDS = 5.0
+"""The pause after a round that was answered. It bounds how long a loss goes unnoticed."""
+
 ATTEMPT_SECONDS = 2.0
 ATTEMPTS_AT_ONCE = 64
 """Of one second. Half of them are kept for second attempts: with more ways than that allows, rounds are rarer."""
@@ -63,7 +65,7 @@ def ways_of(views: Views, own: DataPath) -> dict[Way, Target]:
     """Return the ways that this node is to probe."""
     ways: dict[Way, Target] = {}
     groups: list[tuple[Tunnel, Iterable[int], int]] = [(Tunnel.MESH, _partners_in_mesh(views), 0)]
-    groups += [(_tunnel_of(view), view.peers, view.settings.mtu) for view in views.networks.values()]
+    groups += [(tunnel_of(view), view.peers, view.settings.mtu) for view in views.networks.values()]
     for tunnel, peers, mtu in groups:
         overhead = tunnel_overhead_bytes(own.address, is_encrypted=tunnel is Tunnel.ENCRYPTED)
         for number in peers:
@@ -78,7 +80,7 @@ def ways_of(views: Views, own: DataPath) -> dict[Way, Target]:
 
 def tunnels_of(views: Views) -> frozenset[Tunnel]:
     """Return the tunnels through which probes may come."""
-    groups = [(_tunnel_of(view), view.peers) for view in views.networks.values()]
+    groups = [(tunnel_of(view), view.peers) for view in views.networks.values()]
     groups += [(Tunnel.MESH, views.mesh.peers)] if views.mesh.shares else []
     return frozenset(tunnel for tunnel, peers in groups if len(peers) > (views.place.number in peers))
 
@@ -97,7 +99,7 @@ def _partners_in_mesh(views: Views) -> list[int]:
     return [number for number, peer in views.mesh.peers.items() if not peer.is_down and (serves or number in serving)]
 
 
-def _tunnel_of(view: View) -> Tunnel:
+def tunnel_of(view: View) -> Tunnel:
     return Tunnel.ENCRYPTED if view.settings.is_encrypted else Tunnel.OVERLAY
 
 
@@ -134,6 +136,9 @@ class Rounds:
 
     def target_of(self, way: Way) -> Target:
         return self._rounds[way].target
+
+    def ways(self) -> Collection[Way]:
+        return self._rounds.keys()
 
     def has(self, way: Way) -> bool:
         return way in self._rounds

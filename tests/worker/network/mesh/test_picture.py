@@ -99,6 +99,33 @@ _STEPS = st.tuples(
 )
 
 
+@settings(max_examples=100)
+@given(st.lists(st.tuples(_STEPS, st.frozensets(st.integers(2, 4))), max_size=6))
+def test_unreachable_nodes_get_connections_only_for_ports_that_no_reachable_node_serves(steps):
+    entry, own = Entry(), {}
+    for (news, opened, _), unreachable in steps:
+        entry.picture.set_unreachable(unreachable)
+        own |= opened
+        for port, tasks in opened.items():
+            entry.picture.count_own(Port(IPV4, "tcp", port), tasks)
+        entry.tables.run(entry.tell(news))
+        mesh = entry.views.mesh
+        for port in range(80, 83):
+            shares = (s for s in mesh.shares.values() if s.port == port and s.node_number in mesh.peers)
+            holders = {share.node_number for share in shares} - {OWN} | ({OWN} if own.get(port) else set())
+            expected = holders - unreachable or holders
+            assert set(entry.tables.dealt(port)) == (set() if expected == {OWN} else expected)
+
+
+def test_udp_flows_leave_an_unreachable_node_and_tcp_connections_stay():
+    entry, port = Entry(), Port(IPV4, "udp", 53)
+    entry.tell(MeshNews(True, (Share("udp", 53, 2, 1), Share("udp", 53, 3, 1)), (peer(2), peer(3))))
+    assert entry.picture.set_unreachable(frozenset({2})) == {port}
+    assert entry.picture.is_astray(port, 2, is_connected=False)
+    assert not entry.picture.is_astray(port, 2, is_connected=True)
+    assert not entry.picture.is_astray(port, 3, is_connected=False)
+
+
 @settings(max_examples=60)
 @given(st.lists(_STEPS, max_size=6))
 def test_after_any_changes_each_task_has_one_slot_and_the_tables_are_as_if_written_anew(steps):

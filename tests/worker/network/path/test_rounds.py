@@ -48,8 +48,8 @@ def play(rounds: Rounds, seconds: range, passing: Callable[[int], Collection[Kin
     return tried
 
 
-def test_a_peer_is_probed_at_once_and_then_every_half_minute():
-    assert [now for now, _ in play(rounds_of(2), range(70), lambda _: set(Kind))] == [0, 30, 60]
+def test_a_peer_is_probed_at_once_and_then_every_five_seconds():
+    assert [now for now, _ in play(rounds_of(2), range(12), lambda _: set(Kind))] == [0, 5, 10]
 
 
 def test_a_peer_that_is_down_has_left_the_views_before_it_is_accused():
@@ -62,7 +62,7 @@ def test_a_peer_in_the_mesh_counts_as_reached_from_its_answers_until_a_fault_is_
     rounds = Rounds()
     rounds.want({Way(Tunnel.MESH, 2): Target(peer(2), 1450), Way(Tunnel.OVERLAY, 3): Target(peer(3), 1450)}, 0.0)
     reached = []
-    for seconds, passing in ((range(4), ()), (range(4, 8), Kind), (range(8, 40), ()), (range(40, 90), ())):
+    for seconds, passing in ((range(4), ()), (range(4, 8), Kind), (range(8, 25), ()), (range(25, 90), ())):
         play(rounds, seconds, lambda _, passing=passing: set(passing))
         reached.append(sorted(rounds.reached_in_mesh))
     assert reached == [[], [2], [2], []]

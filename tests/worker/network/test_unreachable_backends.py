@@ -1,0 +1,175 @@
+"""Virtual IPs, DNS and the routing mesh skip backends on unreachable nodes while others are reachable."""
+
+import select
+import socket
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
+from pathlib import Path
+
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+from lib.network_cluster import ClusterNode, NetworkCluster, listen_on_all_addresses, wait_until
+from lib.overlay_nodes import NETWORKS, PORT, Box, endpoint
+
+from pyswarm.proto.model.network_views import Endpoint, MeshNews, NetworkNews, NetworkService, OwnPlace, Share
+from pyswarm.worker.names import entries, records
+from pyswarm.worker.network import namespaces
+from pyswarm.worker.network.backend_filter import BackendFilter
+from pyswarm.worker.network.path import rounds
+from pyswarm.worker.network.path.rounds import Tunnel, Way
+from pyswarm.worker.network.views import News, Views, after
+from pyswarm.worker.network.wiring import Place, Wish
+
+VIP = "10.0.15.1"
+TUNNELS = {"front": Tunnel.OVERLAY, "secret": Tunnel.ENCRYPTED}
+
+_IDS, _NODES = st.sampled_from(sorted(TUNNELS)), st.integers(1, 3)
+_ADDRESSES = st.sampled_from([f"10.0.0.{number}" for number in range(2, 6)])
+_ENDPOINTS = st.builds(
+    endpoint, _ADDRESSES, _NODES, st.sampled_from(["web", "web", "db", ""]), is_serving=st.booleans()
+)
+_NETWORK_NEWS = _IDS.flatmap(
+    lambda id: st.builds(
+        NetworkNews,
+        st.just(id),
+        st.sampled_from([None, NETWORKS[id]]),
+        st.lists(_ENDPOINTS, max_size=4).map(tuple),
+        gone_endpoints=st.lists(_ADDRESSES, max_size=1).map(tuple),
+    )
+)
+_NEWS = st.one_of(
+    st.builds(News, networks=st.lists(_NETWORK_NEWS, max_size=2).map(tuple)),
+    st.builds(News, gone_networks=st.tuples(_IDS)),
+)
+_UNREACHABLE = st.frozensets(st.builds(Way, st.sampled_from(sorted(TUNNELS.values())), st.integers(2, 3)))
+
+
+def _expected_serving(views: Views, unreachable: frozenset[Way]) -> set[tuple[str, str]]:
+    expected = set()
+    for id, view in views.networks.items():
+        serving = [each for each in view.endpoints.values() if each.is_serving]
+        reachable = [each for each in serving if Way(TUNNELS[id], each.node_number) not in unreachable]
+        has_choice = {each.service_id for each in reachable} - {""}
+        expected |= {(id, each.address) for each in serving if each in reachable or each.service_id not in has_choice}
+    return expected
+
+
+@settings(max_examples=150)
+@given(st.lists(st.tuples(_UNREACHABLE, st.lists(_NEWS, min_size=1, max_size=4)), max_size=4))
+def test_the_filtered_views_and_changes_hide_exactly_the_backends_that_have_a_reachable_alternative(
+    steps: list[tuple[frozenset[Way], list[News]]],
+) -> None:
+    views = Views(OwnPlace(1, PORT))
+    backend_filter, followed = BackendFilter(views), dict[tuple[str, str], Endpoint]()
+    for unreachable, news in ((unreachable, news) for unreachable, batch in steps for news in batch):
+        views, changes = after(views, [news])
+        filtered, changes = backend_filter.apply(views, changes, unreachable)
+        for change in changes.networks:
+            for old, new in change.endpoints:
+                key = change.id, (old or new or Endpoint()).address
+                assert followed.pop(key, None) == old
+                followed |= {key: new} if new else {}
+        assert followed == {(id, a): e for id, view in filtered.networks.items() for a, e in view.endpoints.items()}
+        assert {key for key, each in followed.items() if each.is_serving} == _expected_serving(views, unreachable)
+
+
+def test_the_name_server_learns_of_a_hidden_backend_and_of_nothing_else() -> None:
+    backends = tuple(endpoint(f"10.0.1.{number}", number, "web") for number in range(2, 200))
+    views, _ = after(Views(), [News(networks=(NetworkNews("front", NETWORKS["front"], backends),))])
+    _, changes = BackendFilter(views).apply(*after(views, []), frozenset({Way(Tunnel.OVERLAY, 2)}))
+    (record,) = entries.of_changes(changes)
+    assert isinstance(record, records.Endpoint)
+    assert (record.address, record.is_serving) == ("10.0.1.2", False)
+
+
+class Scene:
+    """Node 1 has a client. Nodes 2 and 3 each have a task of one service, which publishes port 8080."""
+
+    def __init__(self, cluster: NetworkCluster) -> None:
+        self.cluster = cluster
+        endpoints = tuple(endpoint(f"10.0.0.{n + 1}", n, "web" if n > 1 else "") for n in (1, 2, 3))
+        network = NetworkNews(
+            "front", NETWORKS["front"], endpoints, (NetworkService("web", virtual_address=VIP),), cluster.peers
+        )
+        cluster.announce(network, MeshNews(True, tuple(Share("tcp", 8080, n, 1) for n in (2, 3)), cluster.peers))
+        self.client, *backends = (
+            node.join(Wish("task", (Place("front", "front", each.address),), publishes=True))
+            for node, each in zip(cluster.nodes, endpoints, strict=True)
+        )
+        for node in cluster.nodes[1:]:
+            node.call(node.networks.publish("task", [("tcp", 8080, 80)]))
+        self._tcp = {listen_on_all_addresses(box, 80): n for n, box in enumerate(backends, start=2)}
+        self._udp = {box.listen("0.0.0.0", 53, socket.SOCK_DGRAM): n for n, box in enumerate(backends, start=2)}
+
+    def all_paths_reach(self, nodes: set[int]) -> bool:
+        """Whether 20 connections on each path all succeed, and reach exactly these nodes."""
+        paths = ((self.client, VIP, 80), (self.client, "fd00:a::f01", 80), (self.cluster.outside, "10.9.0.1", 8080))
+        return all(self._nodes_reached(*path) == nodes for path in paths)
+
+    def udp_flow_to(self, node: int) -> socket.socket:
+        flows = (self.client.call(VIP, 53, socket.SOCK_DGRAM) for _ in range(40))
+        return next(flow for flow in flows if self.receiver_of(flow) == node)
+
+    def receiver_of(self, flow: socket.socket) -> int | None:
+        flow.send(b"query")
+        for receiver in select.select(self._udp, [], [], 0.25)[0]:
+            receiver.recv(16)
+            return self._udp[receiver]
+        return None
+
+    def _nodes_reached(self, client: Box, address: str, port: int) -> set[int] | None:
+        reached = set()
+        for _ in range(20):
+            try:
+                connection = namespaces.within(client.path, lambda: socket.create_connection((address, port), 0.25))
+            except TimeoutError:
+                return None
+            with connection:
+                for listener in select.select(self._tcp, [], [], 5)[0]:
+                    listener.accept()[0].close()
+                    reached.add(self._tcp[listener])
+        return reached
+
+
+@pytest.fixture(scope="module")
+def scene(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Scene]:
+    directory: Path = tmp_path_factory.mktemp("unreachable")
+    with pytest.MonkeyPatch.context() as patch, closing(NetworkCluster(directory, 3)) as cluster, cluster.running():
+        for name in ("ROUND_SECONDS", "ATTEMPT_SECONDS"):
+            patch.setattr(rounds, name, 0.1)
+        yield Scene(cluster)
+
+
+@contextmanager
+def _dropping(node: ClusterNode, match: str) -> Iterator[None]:
+    chain = f"type filter hook prerouting priority -400; udp dport {PORT} {match} drop;"
+    node.host.nft(f"add table ip loss; add chain ip loss in {{ {chain} }}")
+    try:
+        yield
+    finally:
+        node.host.nft("delete table ip loss")
+
+
+@pytest.mark.kernel
+@pytest.mark.parametrize(("receiver", "sender"), [(2, 1), (1, 2)], ids=["towards the backend", "from the backend"])
+def test_a_loss_in_one_direction_takes_the_backend_out_until_it_ends(scene: Scene, receiver: int, sender: int) -> None:
+    assert wait_until(lambda: scene.all_paths_reach({2, 3}))
+    flow = scene.udp_flow_to(2)
+    with _dropping(scene.cluster.nodes[receiver - 1], f"ip saddr 10.9.0.{sender}"):
+        assert wait_until(lambda: scene.all_paths_reach({3}))
+        assert wait_until(lambda: scene.receiver_of(flow) == 3)
+        assert [node.networks.conditions() for node in scene.cluster.nodes] == [(), (), ()]
+    assert wait_until(lambda: scene.all_paths_reach({2, 3}))
+
+
+@pytest.mark.kernel
+def test_only_the_node_that_reaches_no_peer_has_a_condition_and_it_keeps_all_backends(scene: Scene) -> None:
+    broken, *others = scene.cluster.nodes
+    with _dropping(broken, ""):
+        assert wait_until(broken.networks.conditions)
+        assert broken.networks.conditions()[0].message == "this node reaches none of its peers on udp 4789"
+        assert [node.networks.conditions() for node in others] == [(), ()]
+        listing = lambda: broken.overlay.nft("list map ip pyswarm_overlay backends")  # noqa: E731
+        assert wait_until(lambda: all(address in listing() for address in ("10.0.0.3", "10.0.0.4")))
+    assert wait_until(lambda: not broken.networks.conditions() and scene.all_paths_reach({2, 3}))

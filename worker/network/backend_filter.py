@@ -1,0 +1,118 @@
+"""Hide a service's backends on unreachable nodes while it has a reachable one (pure).
+
+A hidden backend is passed on as an endpoint that is not serving. It keeps its route, its own name and its established
+TCP connections, but the virtual IP and the service's DNS names leave it out. The routing mesh has the same rule in
+mesh/picture.py.
+"""
+
+from collections.abc import Iterable
+from dataclasses import dataclass, field
+
+from immutables import Map
+from msgspec.structs import replace
+
+from pyswarm.proto.model.network_views import Endpoint
+from pyswarm.worker.network.path.rounds import Way, tunnel_of
+from pyswarm.worker.network.views import Changes, Turn, View, ViewChange, Views
+
+
+@dataclass
+class _Backends:
+    """The serving endpoints of one service on one network."""
+
+    reachable_count: int = 0
+    unreachable: set[str] = field(default_factory=set)
+
+
+class BackendFilter:
+    """Costs nothing while all nodes are reachable; otherwise a step per network and per affected endpoint."""
+
+    def __init__(self, views: Views) -> None:
+        self._filtered = views
+        self._unreachable: frozenset[Way] = frozenset()
+        self._backends: dict[str, dict[str, _Backends]] = {}
+        """By network and service; empty while all nodes are reachable."""
+
+    def apply(self, views: Views, changes: Changes, unreachable: frozenset[Way]) -> tuple[Views, Changes]:
+        """Return the filtered views, and how they differ from those that the previous call returned.
+
+        `changes` led from the previous call's `views` to these.
+        """
+        if not unreachable and not self._unreachable:
+            self._filtered = views
+            return views, changes
+        by_network = {change.id: change for change in changes.networks}
+        is_recounted, self._unreachable = unreachable != self._unreachable, unreachable
+        if is_recounted:
+            unchanged = (ViewChange(id, Turn(view.settings, view.settings)) for id, view in views.networks.items())
+            by_network |= {change.id: change for change in unchanged if change.id not in by_network}
+        networks, filtered_changes = self._filtered.networks, []
+        for id, change in by_network.items():
+            before, view = networks.get(id), views.networks.get(id)
+            if view is None:
+                assert before is not None, "a network that is gone was there"
+                self._backends.pop(id, None)
+                networks = networks.delete(id)
+                change = replace(change, endpoints=tuple(Turn(each, None) for each in before.endpoints.values()))
+            else:
+                view, change = self._filter_network(before, view, change, is_recounted=is_recounted)
+                networks = networks.set(id, view)
+            if change.endpoints or change.services or change.settings.old != change.settings.new:
+                filtered_changes.append(change)
+        if not unreachable:
+            self._backends.clear()
+        # A network's peers can differ without a `ViewChange`.
+        current = {id: replace(view, endpoints=networks[id].endpoints) for id, view in views.networks.items()}
+        self._filtered = replace(views, networks=Map(current))
+        return self._filtered, replace(changes, networks=tuple(filtered_changes))
+
+    def _filter_network(
+        self, before: View | None, view: View, change: ViewChange, *, is_recounted: bool
+    ) -> tuple[View, ViewChange]:
+        services = self._backends.setdefault(change.id, {})
+        addresses = {each.address for turn in change.endpoints for each in turn if each is not None}
+        if is_recounted or change.settings.old != change.settings.new:
+            addresses.update(*(backends.unreachable for backends in services.values()))
+            services.clear()
+            turns: Iterable[Turn[Endpoint]] = [Turn(None, each) for each in view.endpoints.values()]
+        else:
+            turns = change.endpoints
+        addresses |= self._count(services, view, turns)
+
+        endpoints = (before or View(view.settings)).endpoints
+        filtered_turns, hidden = [], []
+        for address in sorted(addresses):
+            old, new = endpoints.get(address), view.endpoints.get(address)
+            backends = services.get(new.service_id) if new is not None else None
+            if new is not None and backends and backends.reachable_count and address in backends.unreachable:
+                new = replace(new, is_serving=False)
+                if old is not None and old.is_serving:
+                    hidden.append(address)
+            if old != new:
+                endpoints = endpoints.delete(address) if new is None else endpoints.set(address, new)
+                filtered_turns.append(Turn(old, new))
+        change = replace(change, endpoints=tuple(filtered_turns), unreachable=tuple(hidden))
+        return replace(view, endpoints=endpoints), change
+
+    def _count(self, services: dict[str, _Backends], view: View, turns: Iterable[Turn[Endpoint]]) -> set[str]:
+        """Return the unreachable backends of the services that got their first reachable one, or lost their last."""
+        tunnel = tunnel_of(view)
+        had_reachable: dict[str, bool] = {}
+        for turn in turns:
+            for endpoint, step in zip(turn, (-1, 1), strict=True):
+                if endpoint is None or not endpoint.is_serving or not endpoint.service_id:
+                    continue
+                backends = services.setdefault(endpoint.service_id, _Backends())
+                had_reachable.setdefault(endpoint.service_id, backends.reachable_count > 0)
+                if Way(tunnel, endpoint.node_number) in self._unreachable:
+                    backends.unreachable ^= {endpoint.address}
+                else:
+                    backends.reachable_count += step
+        affected: set[str] = set()
+        for service_id, had in had_reachable.items():
+            backends = services[service_id]
+            if had != (backends.reachable_count > 0):
+                affected |= backends.unreachable
+            if not backends.reachable_count and not backends.unreachable:
+                del services[service_id]
+        return affected
