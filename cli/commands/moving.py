@@ -139,5 +139,8 @@ async def _waiting_for(client: ControlClient, left: Sequence[Task]) -> list[str]
 
 def _reason_lines(listed: TaskList, tasks: Sequence[Task]) -> list[str]:
     """Return the errors of tasks that have not ended, and the waits that their nodes have reported as lasting."""
-    reasons = ((t, t.status.err or reported_wait(t)) for t in tasks if not t.state.is_terminal)
-    return [f"{task_name(task, listed)} waits: {reason}" for task, reason in reasons if reason]
+    return [
+        f"{task_name(task, listed)}{' waits' if task.status.err else ''}: {reason}"
+        for task in tasks
+        if not task.state.is_terminal and (reason := task.status.err or reported_wait(task))
+    ]

@@ -183,7 +183,9 @@ def _job_problems(spec: ServiceSpec) -> Iterator[Problem]:
     """A job is run again, not rolled over, and ends (SwarmKit controlapi/service.go)."""
     if not spec.mode.is_job:
         return
-    if spec.update_config != UpdateConfig() or spec.rollback_config != UpdateConfig():
+    # The progress deadline also ends a command that follows a job.
+    allowed = UpdateConfig(progress_deadline_seconds=spec.update_config.progress_deadline_seconds)
+    if spec.update_config != allowed or spec.rollback_config != UpdateConfig():
         yield Problem(
             "update and rollback settings do not go with a job", "A changed job is run again: leave them out."
         )

@@ -13,6 +13,7 @@ from pyswarm.cli.progress.convergence import Convergence, Finding, Goal, Memory,
 from pyswarm.cli.progress.deadline import Clocks, apply_deadline
 from pyswarm.cli.records import TaskList
 from pyswarm.cli.view.tasks import task_rows
+from pyswarm.proto.codec.validate import validate_service_spec
 from pyswarm.proto.model.objects import Hold, Service, Task, UpdateStatus
 from pyswarm.proto.model.spec import ContainerSpec, Dependency, ReplicatedJob, RestartPolicy, UpdateConfig
 from pyswarm.proto.model.states import TaskState, UpdateState
@@ -112,6 +113,13 @@ def test_a_job_that_is_retried_without_limit_ends_at_the_deadline(max_attempts: 
         history.append(task(TaskState.FAILED, id=f"t{attempt}", created_at=attempt, desired=SHUTDOWN, err="exit 1"))
         last = follower.at(attempt * 100 + 90, *history)
     assert last.outcome is outcome
+
+
+def test_a_job_may_have_a_progress_deadline_of_its_own():
+    job = a_service("web", job=ReplicatedJob(1, 1), update=UpdateConfig(progress_deadline_seconds=30))
+    validate_service_spec(job.spec)
+    follower = Follower(job)
+    assert [follower.at(now, pulling(0)).outcome for now in (0, 29, 30)] == [WORKING, WORKING, FAILED]
 
 
 def test_a_service_waits_for_a_dependency_for_as_long_as_that_is_followed_and_otherwise_until_the_deadline():
