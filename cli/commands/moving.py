@@ -25,7 +25,7 @@ async def until_left(client: ControlClient, node_id: str, *, say: Say) -> None:
 
     Raises FailedPrecondition when the node is made active again meanwhile, or does not stop its tasks in time.
     """
-    tell = _without_repeats(say)
+    report = _without_repeats(say)
 
     async def is_left() -> Remaining | None:
         node = await client.node(node_id)
@@ -39,9 +39,9 @@ async def until_left(client: ControlClient, node_id: str, *, say: Say) -> None:
             return None
         listed = await client.tasks(node_ids=[node_id])
         left = _held(listed)
-        tell(f"{name}: {len(left)} task{'' if len(left) == 1 else 's'} left" if left else f"{name}: no task is left")
+        report(f"{name}: {len(left)} task{'' if len(left) == 1 else 's'} left" if left else f"{name}: no task is left")
         for line in await _waiting_for(client, left):
-            tell(line)
+            report(line)
         return _not_stopped(listed, left, node.spec.drain_timeout_seconds)
 
     await wait_until(client, is_left, kinds=("task", "node"))
@@ -52,15 +52,15 @@ async def until_moved(client: ControlClient, task_ids: Sequence[str], *, say: Sa
 
     Raises FailedPrecondition when some could not be moved in time and stay where they are.
     """
-    tell = _without_repeats(say)
+    report = _without_repeats(say)
 
     async def are_moved() -> Remaining | None:
         found = [t for t in (await client.tasks(ids=task_ids)).tasks if t.id in task_ids]
         moving = [t for t in found if t.is_live and t.move is not None]
-        tell(f"{len(task_ids) - len(moving)} of {len(task_ids)} tasks moved")
+        report(f"{len(task_ids) - len(moving)} of {len(task_ids)} tasks moved")
         reasons = await _waiting_for(client, moving)
         for line in reasons:
-            tell(line)
+            report(line)
         if moving:
             error = FailedPrecondition(
                 "; ".join([f"no task has been moved for {MOVE_SECONDS_MAX:g} s", *reasons[:1]]),
@@ -80,13 +80,13 @@ async def until_moved(client: ControlClient, task_ids: Sequence[str], *, say: Sa
 
 async def until_ended(client: ControlClient, task_ids: Sequence[str], *, say: Say) -> None:
     """Return once none of these tasks has a container any more. Raises FailedPrecondition if one does not stop."""
-    tell = _without_repeats(say)
+    report = _without_repeats(say)
 
     async def are_over() -> Remaining | None:
         listed = await client.tasks(ids=task_ids)
         left = _held(listed)
         for line in _reason_lines(listed, left):
-            tell(line)
+            report(line)
         return _not_stopped(listed, left, 0.0)
 
     if task_ids:

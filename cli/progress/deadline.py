@@ -75,8 +75,8 @@ def apply_deadline(
     due = _due_times(service, progress, slots, clocks)
     if overdue := [name for name, due_at in due.items() if due_at <= now]:
         return Finding(_timed_out(progress, service, slots, overdue), finding.memory), clocks
-    moments = [moment for moment in (finding.look_again_at, *shown_at, *due.values()) if moment is not None]
-    return Finding(progress, finding.memory, min(moments, default=None)), clocks
+    wakeups = [at for at in (finding.look_again_at, *shown_at, *due.values()) if at is not None]
+    return Finding(progress, finding.memory, min(wakeups, default=None)), clocks
 
 
 def _tasks_by_slot(service: Service, observation: Observation) -> dict[str, list[Task]]:
