@@ -17,7 +17,7 @@ UNRESPONSIVE_SECONDS: Final = 4.0
 """A daemon that has been silent for this long is reported as not responding, whatever the cause."""
 
 STARTUP_SECONDS: Final = 15.0
-"""The same for a daemon that is starting."""
+"""The same for a daemon that is busy starting."""
 
 BLOCKED_SECONDS: Final = 10.0
 """How long a silent daemon may be stopped, frozen or asleep."""
@@ -160,7 +160,8 @@ def judge(evidence: Evidence, *, patience: float = 1.0) -> Verdict:
     sample = evidence.last
     if (hang := _hang(evidence, patience)) is not None:
         return Verdict(hang.value, hang)
-    if evidence.silent_seconds >= (UNRESPONSIVE_SECONDS if evidence.has_started else STARTUP_SECONDS):
+    is_starting = not evidence.has_started and evidence.blocked_seconds < UNRESPONSIVE_SECONDS
+    if evidence.silent_seconds >= (STARTUP_SECONDS if is_starting else UNRESPONSIVE_SECONDS):
         return Verdict(_BLOCKED_STATES[sample.state].value if _is_mostly_blocked(evidence) else "is busy or overloaded")
     if evidence.no_socket_seconds >= STARTUP_SECONDS:
         return Verdict("is still starting")

@@ -52,7 +52,8 @@ class NodeDaemons:
     @property
     def all(self) -> tuple[Daemon, ...]:
         # An engine that waits for its first client is not missing.
-        visited = (self.engine,) if self.engine.process is not None or self.engine.fails.is_set() else ()
+        is_expected = self.engine.process is not None or self.watchdog.problem_of(self.engine)
+        visited = (self.engine,) if is_expected else ()
         return (self.runtime, self.worker, self.manager, self.names, *visited)
 
     def are_busy(self) -> bool:

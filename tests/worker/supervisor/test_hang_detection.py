@@ -143,6 +143,10 @@ def test_a_daemon_that_blocks_before_its_loop_starts_is_hung():
     assert first_hang(lambda _: {"heartbeat": None}, has_started=False) == (10, Hang.BLOCKED)
 
 
+def test_a_daemon_that_is_stopped_while_it_starts_is_reported_before_it_is_replaced():
+    assert verdicts(lambda _: {"state": RunState.STOPPED}, 4, has_started=False)[4] == Verdict(Hang.STOPPED.value)
+
+
 def test_a_deleted_socket_is_a_hang():
     assert first_hang(lambda second: {"heartbeat": second, "socket": SocketState.LOST}) == (4, Hang.SOCKET_LOST)
 
