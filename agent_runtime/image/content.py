@@ -11,6 +11,7 @@ from pathlib import Path
 from pyswarm.agent_runtime.image.arrivals import Growing
 from pyswarm.agent_runtime.image.manifest import check_digest, digest_of
 from pyswarm.agent_runtime.threads import to_its_end
+from pyswarm.proto.codec.node_faults import node_condition_of
 from pyswarm.proto.errors import MAKE_ROOM, Internal, ResourceExhausted
 from pyswarm.proto.errors import WrongDigest as WrongDigest
 
@@ -116,7 +117,12 @@ def sync_directory(directory: Path) -> None:
 
 def disk_error(error: OSError, what: str, folder: Path | None = None) -> ResourceExhausted | Internal:
     """`folder` is where `what` was to go: a failed write names no file."""
+    failure: ResourceExhausted | Internal
     if error.errno in (errno.ENOSPC, errno.EDQUOT):
         where = f" on the disk of {folder}" if folder is not None else ""
-        return ResourceExhausted(f"no space left for {what}{where}", remedy=MAKE_ROOM)
-    return Internal(f"{what} could not be written: {error}")
+        failure = ResourceExhausted(f"no space left for {what}{where}", remedy=MAKE_ROOM)
+    else:
+        failure = Internal(f"{what} could not be written: {error}")
+    # A pull raises this again out of a task group, which replaces its cause.
+    failure.node_condition = node_condition_of(error)
+    return failure

@@ -51,6 +51,7 @@ def test_ls_in_json_is_one_object_a_line_with_dockers_keys(pyswarm: Any, nodes: 
         "EngineVersion": "0.1.0",
         "Self": True,
         "TLSStatus": "Ready",
+        "Conditions": "",
     }
     assert [row["Self"] for row in rows] == [True, False, False]
 

@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from pyswarm.agent_runtime.image.content import disk_error
 from pyswarm.proto.codec.node_faults import node_condition_of
 from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.proto.model.conditions import DISK_FULL, DISK_READ_ONLY, INODES_EXHAUSTED, MEMORY_PRESSURE, PID_PRESSURE
@@ -128,4 +129,11 @@ def test_the_cgroup_that_systemd_delegates_is_watched_with_its_ancestors(tmp_pat
 def test_a_failure_is_blamed_on_the_node_by_the_error_code_of_its_cause(cause: OSError, expected: str) -> None:
     error = FailedPrecondition("cannot start")
     error.__cause__ = cause
+    assert node_condition_of(error) == expected
+
+
+@pytest.mark.parametrize(("code", "expected"), [(errno.ENOSPC, DISK_FULL), (errno.EINVAL, "")])
+def test_a_failed_pull_is_classified_although_its_cause_is_the_group_that_holds_it(code: int, expected: str) -> None:
+    error = disk_error(OSError(code, ""), "a layer")
+    error.__cause__ = ExceptionGroup("layers", [error])
     assert node_condition_of(error) == expected

@@ -83,12 +83,12 @@ def test_probes_that_hang_or_raise_do_not_hold_up_the_others() -> None:
         monitor = ConditionMonitor([Probe("a", hangs, lambda: (HUNG,)), Probe("b", raises), Probe("c", finds)])
         async with asyncio.TaskGroup() as group:
             running = group.create_task(monitor.run())
-            await asyncio.sleep(1)
+            await asyncio.wait({running}, timeout=1)
             assert list(monitor.conditions()) == [FULL]
-            await asyncio.sleep(10)
+            await asyncio.wait({running}, timeout=10)
             assert list(monitor.conditions()) == [HUNG, FULL]
             recovered.set()
-            await asyncio.sleep(8)
+            await asyncio.wait({running}, timeout=8)
             assert list(monitor.conditions()) == [FULL]
             running.cancel()
 
