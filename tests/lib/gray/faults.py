@@ -98,8 +98,8 @@ def clone_node(cluster: GrayCluster, host: LabHost) -> Iterator[IsRepaired]:
     host_faults.remove_host(cluster.lab, clone.name)
 
 
-def _stopped(daemon: str, **options) -> Fault:
-    return Fault(f"stop-{daemon}", partial(stop_daemon, daemon), conditions.DAEMON_UNRESPONSIVE, **options)
+def _stopped(daemon: str, condition: str = conditions.DAEMON_UNRESPONSIVE, **options) -> Fault:
+    return Fault(f"stop-{daemon}", partial(stop_daemon, daemon), condition, **options)
 
 
 def _network(name: str, script: str) -> Fault:
@@ -113,8 +113,8 @@ def _clock(name: str, days: int, targets: str) -> Fault:
 FAULTS = (
     _stopped("runtime"),
     _stopped("worker", stops_heartbeats=True),
-    _stopped("names"),
-    _stopped("manager", targets="manager", blocks_tasks=False),
+    _stopped("names", conditions.DNS_UNAVAILABLE),
+    _stopped("manager", conditions.DAEMON_DEGRADED, targets="manager", blocks_tasks=False),
     Fault("disk-full", fill_disk, conditions.DISK_FULL, "worker"),
     Fault("disk-inodes", use_up_inodes, conditions.INODES_EXHAUSTED, "worker"),
     _network("sysctl-forwarding", "echo 0 > /proc/sys/net/ipv4/ip_forward"),
