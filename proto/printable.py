@@ -6,25 +6,24 @@ The escapes are JSON's (`\\u001b`), so escaping a JSON document leaves it valid 
 import re
 from typing import Final
 
-_UNSAFE: Final = (
-    r"\x00-\x08\x0b\x0c\x0e-\x1f\x7f-\x9f"  # C0 without tab, LF and CR; DEL; C1
+_UNSAFE: Final = re.compile(
+    r"\r(?!\n)|"
+    r"[\x00-\x08\x0b\x0c\x0e-\x1f\x7f-\x9f"  # C0 without tab, LF and CR; DEL; C1
     r"\u061c\u200e\u200f\u202a-\u202e\u2066-\u2069"  # bidirectional marks, overrides and isolates
     r"\u2028\u2029"  # line and paragraph separators
-    r"\udc80-\udc9f"  # undecodable bytes that `surrogateescape` would write as 8-bit C1
+    r"\udc80-\udc9f]"  # undecodable bytes that `surrogateescape` would write as 8-bit C1
 )
-_UNSAFE_IN_TEXT: Final = re.compile(rf"[{_UNSAFE}]|\r(?!\n)")
-_UNSAFE_IN_LINE: Final = re.compile(rf"[{_UNSAFE}\t\n\r]")
-_SHORT_ESCAPES: Final = {"\t": r"\t", "\n": r"\n", "\r": r"\r"}
+_WHITESPACE_ESCAPES: Final = str.maketrans({"\t": r"\t", "\n": r"\n", "\r": r"\r"})
 
 
 def escape_text(text: str) -> str:
     """Escape control characters, but keep tabs and line ends (LF and CRLF)."""
-    return _UNSAFE_IN_TEXT.sub(_escape, text)
+    return _UNSAFE.sub(_escape, text)
 
 
 def escape_line(text: str) -> str:
     """Escape control characters, tabs and line ends: for a value that must stay on its line."""
-    return text if text.isprintable() else _UNSAFE_IN_LINE.sub(_escape, text)
+    return text if text.isprintable() else escape_text(text.translate(_WHITESPACE_ESCAPES))
 
 
 def escape_message(text: str) -> str:
@@ -33,4 +32,4 @@ def escape_message(text: str) -> str:
 
 
 def _escape(match: re.Match[str]) -> str:
-    return _SHORT_ESCAPES.get(match[0]) or f"\\u{ord(match[0]):04x}"
+    return r"\r" if match[0] == "\r" else f"\\u{ord(match[0]):04x}"
