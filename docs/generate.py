@@ -140,7 +140,7 @@ _OURS: Mapping[str, str] = {
     "strategy": "`spread` (the emptiest node) or `binpack` (the fullest that fits)",
     "priority": "of tasks that wait at the same time, the highest chooses its node first",
     "max_delay": "the longest pause between restarts, up to which it doubles; 0 for no pause",
-    "progress_deadline": "when a task that does not get healthy has failed; 0 for never",
+    "progress_deadline": "how long a task may make no progress before it has failed; 0 for never",
     "canary": "how many tasks are updated first, and watched: a list of numbers or percentages",
     "propagation": "`rolling` replaces the tasks for a new version, `in-place` the file in them",
     "signal": "what a program is sent when its file was replaced in place",

@@ -91,7 +91,9 @@ _SHARED: tuple[Decorator, ...] = (
     _one("--update-monitor", kind=DURATION, text="How long an updated task is watched for failure (5s)"),
     _one("--update-max-failure-ratio", kind=RATIO, text="Failures to tolerate (0)"),
     _one("--update-order", kind=UPDATE_ORDER, text="Which comes first in a slot (stop-first)"),
-    _one("--update-progress-deadline", kind=DURATION, text="A task that does not run by then failed (10m; 0: never)"),
+    _one(
+        "--update-progress-deadline", kind=DURATION, text="Fail a task after so long without progress (10m; 0: never)"
+    ),
     _one("--update-canary", kind=CANARY, text="Tasks updated before those are proven, as in 1,25%"),
     _one("--rollback-parallelism", kind=COUNT, text="Tasks rolled back at once (0: all) (1)"),
     _one("--rollback-delay", kind=DURATION, text="Delay between rollbacks (0s)"),
@@ -99,7 +101,9 @@ _SHARED: tuple[Decorator, ...] = (
     _one("--rollback-monitor", kind=DURATION, text="How long a rolled back task is watched (5s)"),
     _one("--rollback-max-failure-ratio", kind=RATIO, text="Failures to tolerate (0)"),
     _one("--rollback-order", kind=UPDATE_ORDER, text="Which comes first in a slot (stop-first)"),
-    _one("--rollback-progress-deadline", kind=DURATION, text="A task that does not run by then failed (10m; 0: never)"),
+    _one(
+        "--rollback-progress-deadline", kind=DURATION, text="Fail a task after so long without progress (10m; 0: never)"
+    ),
     _one("--move-parallelism", kind=COUNT, text="Tasks moved off drained nodes at once (0: a quarter of them) (0)"),
     _one("--move-order", kind=UPDATE_ORDER, text="Which comes first when a task is moved (start-first)"),
     _one("--rebalance", kind=REBALANCE, text="Spread the service again when a node joins or comes back (manual)"),

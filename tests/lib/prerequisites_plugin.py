@@ -21,7 +21,8 @@ NEEDS_ROOT = "needs root"
 def restrict_programs(config: pytest.Config) -> None:
     """Hide undeclared programs from this process, its children and the hosts of its labs."""
     if LINKS_VARIABLE not in os.environ:
-        links = Path(tempfile.mkdtemp(prefix="pyswarm-programs-"))
+        # Not in /tmp, which the builder covers with a mount before it runs git.
+        links = Path(tempfile.mkdtemp(prefix="pyswarm-programs-", dir="/var/tmp"))
         config.add_cleanup(lambda: shutil.rmtree(links))
         links.chmod(0o755)  # some tests run commands as an ordinary user
         declared_programs.link_programs(declared_programs.declared_packages(), links)

@@ -97,7 +97,7 @@ class NodeSettings:
             checks.bit,
             4,
             "a number from 0 to 31",
-            "the one bit of packets' marks that the routing mesh uses, and no other program may; 4 is 0x10",
+            "the bit of packets' marks that the routing mesh and the firewall use, and no other program may; 4 is 0x10",
             section="network",
         ),
     ]
