@@ -10,8 +10,9 @@ from pyswarm.proto.log import get_logger
 from pyswarm.worker.network import dumps, scripts
 from pyswarm.worker.network.firewall import fail_closed, rules
 from pyswarm.worker.network.firewall.ip_forwarding import ForwardingTracker
-from pyswarm.worker.network.firewall.rules import TABLE, BoundPort, Members, Policy
+from pyswarm.worker.network.firewall.rules import TABLE, Members, Policy
 from pyswarm.worker.network.machine.plan import BRIDGE, IPV4, MESH, Family
+from pyswarm.worker.network.machine.ports import BoundPort
 from pyswarm.worker.network.nft import PacketFilter
 from pyswarm.worker.network.rtnetlink import Door
 

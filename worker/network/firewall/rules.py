@@ -9,6 +9,7 @@ from typing import NamedTuple
 
 from pyswarm.worker.network.machine.ipam import SUBNET6, gateway_of
 from pyswarm.worker.network.machine.plan import BRIDGE, FAMILIES, IPV4, IPV6, MESH, Family
+from pyswarm.worker.network.machine.ports import BoundPort
 from pyswarm.worker.network.mesh.ways import way
 from pyswarm.worker.network.routes import GATEWAYS_LINK
 from pyswarm.worker.network.rtnetlink import Address, Link
@@ -32,14 +33,6 @@ class Policy(NamedTuple):
     mark: int
     allow_direct_routing: bool
     no_transit: frozenset[Family]
-
-
-class BoundPort(NamedTuple):
-    """A port that is published on one address of the node."""
-
-    address: str
-    protocol: str
-    port: int
 
 
 class Members(NamedTuple):

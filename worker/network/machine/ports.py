@@ -33,6 +33,14 @@ class Port(NamedTuple):
         return f"{self.protocol} . {self.number}"
 
 
+class BoundPort(NamedTuple):
+    """A port that is published on one address of the node."""
+
+    address: str
+    protocol: str
+    port: int
+
+
 class Target(NamedTuple):
     """Where one task listens."""
 

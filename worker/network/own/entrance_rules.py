@@ -8,10 +8,9 @@ from collections.abc import Iterable
 from ipaddress import IPv4Network, ip_address
 from typing import NamedTuple
 
-from pyswarm.worker.network.firewall.rules import BoundPort
 from pyswarm.worker.network.machine.ipam import address6_of
 from pyswarm.worker.network.machine.plan import FAMILIES, IPV4, IPV6, Family
-from pyswarm.worker.network.machine.ports import Opened, Port, Target
+from pyswarm.worker.network.machine.ports import BoundPort, Opened, Port, Target
 from pyswarm.worker.network.own.presence import Presence
 from pyswarm.worker.network.scripts import Table, elements
 
