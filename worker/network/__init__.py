@@ -14,6 +14,8 @@ then whether others have broken anything (`looking.py`).
 `wiring.py` decides which links a container gets, `connected.py` makes those that are added by hand, `own_name.py` leads
 published ports to its first address, `held_back.py` keeps networks with one subnet from meeting, and `data_path.py` and
 `tunnel.py` are what overlay and mesh share.
+`backend_filter.py` hides backends on unreachable nodes from the parts. The periodic repair uses `link_state.py`,
+`container_ends.py` and `nft_monitor.py`, and `health.py` turns its failures into a node condition.
 The other modules talk to the kernel and decide nothing:
 
     namespaces.py                              network namespaces
