@@ -1,33 +1,34 @@
-"""Let writes leave in groups: under load many share one entry, whose cost hardly depends on how many it carries.
+"""Group commit: batch concurrent writes into one Raft entry, which costs about the same at any size.
 
-An entry costs three managers a round of messages and a sync each, a write in it next to nothing. Calls come one by one,
-so without this each entry would leave with the few that happened to be there. A write that finds hardly any under way
-leaves at once, for nobody should wait for company; one that finds more waits until those have ended, and leaves with
-all that wait by then. Once a crowd has left together, its like is waited for: whoever was answered writes again, but
-each call takes its caller and this manager some tenths of a millisecond, so they come back one after the other, and
-the first of them would be off with an entry of its own. The wait is over when as many have come as were answered; where
-fewer write again, when nobody has come for a while. (PostgreSQL: `commit_siblings` and `commit_delay`.)
+An entry costs three managers a round of messages and an fsync each, while one more write in it costs almost nothing. A
+write that finds few others in flight is proposed at once. Otherwise it waits until those have finished, and is proposed
+together with all writes that are waiting by then.
+
+After a large batch, the next one waits for the same callers to write again. They return one by one, a few tenths of a
+millisecond apart, so the first would otherwise get an entry of its own. The wait ends when as many writes have arrived
+as were answered, or when none has arrived for a while. (PostgreSQL: `commit_siblings` and `commit_delay`.)
 """
 
 import asyncio
 from typing import Final
 
 ALONE_MAX: Final = 2
-"""Writes under way below which another one leaves at once: two entries may be under way side by side."""
+"""With fewer writes in flight, a new one is proposed at once: two entries may be in flight together."""
 
 CROWD_MIN: Final = 3
-"""Writes that had waited and left together from which on more are expected to come back like this. Two or three
-callers hardly ever make such a group: they would lose by waiting for each other."""
+"""After a batch of at least this size, its callers are expected to write again. Two or three callers would lose by
+waiting for each other.
+"""
 
 QUIET_SECONDS: Final = 0.016
-"""A crowd has gathered when nobody has come for so long: callers that share two busy processors with three managers
-come in bursts, as each process is given its turn. With 2 ms, entries leave with a fifth of those who are about to
-come."""
+"""A batch is complete when no write has arrived for this long. Callers that share two busy CPUs with three managers
+arrive in bursts; with 2 ms, an entry would carry only a fifth of them.
+"""
 
 GATHERING_SECONDS: Final = 0.1
-"""Since a crowd left: so long may the next one gather at most, and so long it is remembered. Sixteen callers need 10 ms
-to come back on an idle machine and 60 on a slow or busy one. There it matters most: an entry for each few of them makes
-all of them slower still."""
+"""How long after one batch the next may collect writes. Sixteen callers need 10 ms to return on an idle machine and 60
+ms on a busy one, where small entries cost the most.
+"""
 
 
 class Departures:
@@ -36,14 +37,14 @@ class Departures:
     def __init__(self) -> None:
         self._under_way = 0
         self._is_open = False
-        """A group has begun to leave in this step of the loop; whoever comes in it leaves too."""
+        """A batch was released in this loop iteration; a write that arrives in it joins the batch."""
         self._waiting: list[asyncio.Future[None]] = []
         self._came_at = 0.0
-        """When the last one began to wait, by the loop's clock."""
+        """When the latest write began to wait, by the loop's clock."""
         self._crowd_until = 0.0
-        """Until then another crowd may gather."""
+        """The next batch may collect writes until then."""
         self._awaited = 0
-        """How many of the crowd were answered and have not come back."""
+        """Callers of the last batch that were answered and have not written again."""
         self._gathering: asyncio.TimerHandle | None = None
 
     async def enter(self, deadline: float) -> None:
@@ -51,7 +52,7 @@ class Departures:
         loop = asyncio.get_running_loop()
         now = loop.time()
         self._awaited = max(0, self._awaited - 1)
-        # Behind those that wait already: a trickle that always finds a place would keep them for ever.
+        # Queue behind waiting writes: a steady trickle that always found a free slot would starve them.
         is_alone = self._under_way < ALONE_MAX and not self._waiting and now >= self._crowd_until
         if self._is_open or is_alone:
             self._under_way += 1
@@ -66,21 +67,23 @@ class Departures:
                 await called
         except BaseException:
             if called.done() and not called.cancelled():
-                # Called, and given up before it could leave: it counts as under way.
+                # Released, but cancelled before it was proposed: it already counts as in flight.
                 self.leave()
             elif called in self._waiting:
                 self._waiting.remove(called)
             raise
 
     def leave(self) -> None:
-        """The write that entered has an outcome, or none will be known: it is waited for no longer."""
+        """Mark a write as finished, whether or not its outcome is known."""
         self._under_way -= 1
         if asyncio.get_running_loop().time() < self._crowd_until:
             self._awaited += 1
         self._depart_if_gathered()
 
     def _depart_if_gathered(self) -> None:
-        """Let those that wait leave, unless others are under way or a crowd is still gathering: then look again."""
+        """Release the waiting writes, unless others are in flight or more are expected; in the latter case, set a
+        timer.
+        """
         if self._under_way or not self._waiting:
             return
         loop = asyncio.get_running_loop()
@@ -89,7 +92,7 @@ class Departures:
         if not self._awaited or now >= gathered_at:
             self._depart(now)
         elif self._gathering is None:
-            # Not put off by each that comes: then as many timers would be set as there are writes.
+            # The timer is not reset by each arrival, which would create one timer per write.
             self._gathering = loop.call_at(gathered_at, self._look_again)
 
     def _look_again(self) -> None:
@@ -100,7 +103,7 @@ class Departures:
         if self._gathering is not None:
             self._gathering.cancel()
             self._gathering = None
-        # Those that are still to come belong to the crowd, however few were quick.
+        # Callers that have not returned yet count towards the batch size.
         late = self._awaited if now < self._crowd_until else 0
         self._awaited = 0
         waiting, self._waiting = self._waiting, []
