@@ -157,17 +157,16 @@ class Space:
 
     def _restore_routing_rules(self) -> None:
         for family in (socket.AF_INET, socket.AF_INET6) if self.has_ipv6 else (socket.AF_INET,):
-            present = self.door.rules(family)
-            # A kernel without policy routing lists no rules, and has the effect of the default ones.
-            for rule in (Rule(family, priority, table) for priority, table in _DEFAULT_RULES.items()):
-                if rule not in present:
-                    try:
-                        self.door.ask([rtnetlink.new_rule(rule)], accept=EXISTS)
-                    except OSError as error:
-                        if error.errno not in (errno.EOPNOTSUPP, errno.EAFNOSUPPORT):
-                            raise
-                    else:
-                        self.changes.append(f"routing rule {rule.priority}")
+            try:
+                present = self.door.rules(family)
+            except OSError as error:
+                if error.errno not in (errno.EOPNOTSUPP, errno.EAFNOSUPPORT):
+                    raise
+                continue  # a kernel without policy routing has no rules to lose
+            wanted = (Rule(family, priority, table) for priority, table in _DEFAULT_RULES.items())
+            missing = [rule for rule in wanted if rule not in present]
+            self.door.ask(list(map(rtnetlink.new_rule, missing)), accept=EXISTS)
+            self.changes += [f"routing rule {rule.priority}" for rule in missing]
 
     def _restore_local_routes(self, gateways: Iterable[str]) -> None:
         present = {route[:2] for route in self.door.routes(LOCAL_TABLE, link=LOOPBACK_INDEX)}
