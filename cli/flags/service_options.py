@@ -105,7 +105,11 @@ _SHARED: tuple[Decorator, ...] = (
         "--rollback-progress-deadline", kind=DURATION, text="Fail a task after so long without progress (10m; 0: never)"
     ),
     _one("--move-parallelism", kind=COUNT, text="Tasks moved off drained nodes at once (0: a quarter of them) (0)"),
-    _one("--move-order", kind=UPDATE_ORDER, text="Which comes first when a task is moved (start-first)"),
+    _one(
+        "--move-order",
+        kind=UPDATE_ORDER,
+        text="Which comes first when a task is moved (start-first; stop-first with a writable mount)",
+    ),
     _one("--rebalance", kind=REBALANCE, text="Spread the service again when a node joins or comes back (manual)"),
     _one(
         "--volume-policy",

@@ -15,14 +15,21 @@ from heapq import nsmallest
 from typing import NamedTuple
 
 from pyswarm.manager.scheduler.company import Company
-from pyswarm.manager.scheduler.filters import READY, refusal
+from pyswarm.manager.scheduler.filters import READY, is_ready, refusal
 from pyswarm.manager.scheduler.node_info import NodeInfo, holds_resources
 from pyswarm.manager.scheduler.nodes import NodeTable
 from pyswarm.manager.scheduler.volume_locations import Evidence, VolumeLocations, data_node, has_run, local_volumes
 from pyswarm.manager.store.formats import SINCE
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.tasks.placement import is_lost, satisfies
-from pyswarm.proto.codec.mount_claims import Claim, Writer, has_exclusive_mount, has_writable_mount
+from pyswarm.proto.codec.mount_claims import (
+    Claim,
+    Writer,
+    claims_of,
+    has_exclusive_mount,
+    has_writable_mount,
+    slot_values,
+)
 from pyswarm.proto.codec.volume_options import stays_on_its_node
 from pyswarm.proto.model.objects import Revision, Service, Task, VolumeHome
 from pyswarm.proto.model.spec import ServiceSpec, TaskSpec
@@ -128,11 +135,14 @@ def settled_by_mounts(
     has_data = keeps_data(template) and not tasks[0].node_id
     before = ran_last(seen, revision.service_id, volumes_of(template)) if has_data else {}
     is_exclusive = company is not None and company.exclusive is not None
+    is_single = service is not None and follows_other_services(service.spec)
+    common = () if is_single else claims_of(template.container_spec.mounts, slot_values(revision.service_name))
+    shared_keys = {claim.key for claim in common}
     open_slots: set[int | str] = set()
     for task in tasks:
         placed: tuple[Task, str, str] | None = None
         slot = task.slot or task.node_id
-        if (blocker := table.writers.blocker(seen, task, revision)) is not None:
+        if (blocker := table.writers.blocker(seen, task, revision, shared_keys)) is not None:
             placed = task, "", _waits_for_writer(seen, *blocker)
         elif is_exclusive and slot in open_slots:
             # Overlapping runs of a job. The first is not booked yet, so the table cannot know that it writes.
@@ -185,7 +195,7 @@ def destination_of(
         return Destination(tuple(homes), split={volume: each.node_names for volume, each in written.items()})
     nodes = {home: node for home in homes if (node := snapshot.node(home.node_id)) is not None}
     allowed = [home for home, node in nodes.items() if satisfies(node, template.placement.constraints)]
-    if allowed or not nodes:
+    if allowed or (not nodes and (is_job or own is None)):
         return Destination(tuple(allowed or homes), is_required=bool(written))
     # The constraints exclude every node with data. A service was put elsewhere on purpose, as two databases with one
     # volume name are; so was a job that has run elsewhere before. A new job must not succeed on an empty volume.
@@ -235,7 +245,9 @@ def _place_with_data(
         return task, info.node.id, ""
     if not waits:
         return None
-    name = homes[0].name or homes[0].node_id
+    name, first = homes[0].name or homes[0].node_id, table.infos.get(homes[0].node_id)
+    if first is not None and is_ready(first) and company is not None and (refused := company.mount_refusal(first)):
+        return task, "", f"waits for node {name}, which has its volumes: {refused}"
     return task, "", f"waits for node {name}, which has its volumes and {reasons[0]}; {WAY_OUT}"
 
 

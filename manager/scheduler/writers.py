@@ -5,13 +5,14 @@ can tell whether the task still writes: a task that needs the same shared storag
 is back or removed. The rule itself is in `proto/codec/mount_claims.py`.
 """
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Container, Iterable, Iterator
 from itertools import chain
 
 from pyswarm.manager.scheduler.node_info import NodeInfo
 from pyswarm.manager.scheduler.volume_locations import VolumeLocations, local_volumes
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.transition import Event
+from pyswarm.manager.tasks.conditions import cannot_have_started
 from pyswarm.manager.tasks.placement import is_lost
 from pyswarm.proto.codec.mount_claims import (
     EXCLUSIVE_MOUNTS,
@@ -114,14 +115,20 @@ class WriterTable:
             self._locations = VolumeLocations(snapshot)
         return self._locations
 
-    def blocker(self, snapshot: Snapshot, task: Task, revision: Revision) -> tuple[Writer, Claim] | None:
-        """Return a writer that must stop before the task may be placed on any node, and the claim that waits."""
+    def blocker(
+        self, snapshot: Snapshot, task: Task, revision: Revision, shared_keys: Container[str]
+    ) -> tuple[Writer, Claim] | None:
+        """Return a writer that must stop before the task may be placed on any node, and the claim that waits.
+
+        `shared_keys` is the storage that the service's replicas write side by side anyway: one stopping task of another
+        slot must not hold all of them back.
+        """
         waiter = _as_writer(task, revision)
         predecessors = [self._writers[id] for id in self._index.get(("slot", waiter.slot_key))]
         # The user asked for start-first, or the orchestrator holds the task back while its image is pulled.
         is_ordered = task.desired_state is TaskState.READY or any(not each.is_stopping for each in predecessors)
-        for holder in chain(predecessors, map(self._writers.__getitem__, self._candidates(waiter))):
-            is_node_lost = is_lost(snapshot.node(holder.node_id))
+        for holder in chain(predecessors, map(self._writers.__getitem__, self._candidates(waiter, shared_keys))):
+            is_node_lost = _cannot_report(snapshot, holder)
             reachable = tuple(each for each in waiter.claims if _may_share(each, waiter, holder, is_node_lost))
             claim = blocking_claim(waiter._replace(claims=reachable), holder)
             if claim is not None and (claim.is_exclusive or not (is_ordered or is_node_lost)):
@@ -178,15 +185,15 @@ class WriterTable:
         for key in self._waiting.pop(task_id, ()):
             self._index.discard(("waits", key), task_id)
 
-    def _candidates(self, waiter: Writer) -> Iterator[str]:
+    def _candidates(self, waiter: Writer, shared_keys: Container[str]) -> Iterator[str]:
         """Yield the writers of other slots that may block a task whichever node it gets."""
         for claim in waiter.claims:
             if claim.scope is Scope.CLUSTER:
                 yield from self._index.get(("all" if claim.is_exclusive else "exclusive", claim.key))
-            if claim.scope is Scope.CLUSTER or not waiter.node_id:
-                yield from self._index.get(("removed", claim.key))
-            else:
+            if waiter.node_id:
                 yield from self._index.get(("node", claim.key, waiter.node_id))
+            elif claim.key not in shared_keys:
+                yield from self._index.get(("removed", claim.key))
 
     def _put(self, writer: Writer, service_id: str) -> None:
         self._remove(writer.id)
@@ -235,6 +242,12 @@ def _as_writer(task: Task, revision: Revision) -> Writer:
     claims = claims_of(revision.task_template.container_spec.mounts, values | dict.fromkeys(_OF_ONE_TASK, task.id))
     is_removed = task.desired_state >= TaskState.REMOVE
     return Writer(task.id, revision.service_name, task.slot, claims, task.node_id, not task.is_wanted, is_removed)
+
+
+def _cannot_report(snapshot: Snapshot, holder: Writer) -> bool:
+    """Whether the holder's node may never confirm its end: the node is lost, or too broken to have started it."""
+    node, task = snapshot.node(holder.node_id), snapshot.task(holder.id)
+    return is_lost(node) or (task is not None and cannot_have_started(task, node))
 
 
 def _may_share(claim: Claim, waiter: Writer, holder: Writer, is_node_lost: bool) -> bool:

@@ -90,12 +90,12 @@ def writes_data(mount: Mount) -> bool:
     return True
 
 
-def has_writable_mount(template: TaskSpec) -> bool:
-    return any(map(writes_data, template.container_spec.mounts))
+def has_writable_mount(task_spec: TaskSpec) -> bool:
+    return any(map(writes_data, task_spec.container_spec.mounts))
 
 
-def has_exclusive_mount(template: TaskSpec) -> bool:
-    return any(mount.exclusive for mount in template.container_spec.mounts)
+def has_exclusive_mount(task_spec: TaskSpec) -> bool:
+    return any(mount.exclusive for mount in task_spec.container_spec.mounts)
 
 
 def slot_values(service_name: str, slot: int | None = None) -> dict[str, str]:

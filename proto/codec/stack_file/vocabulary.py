@@ -176,15 +176,16 @@ PORT = Vocabulary(
     frozenset({"name", "target", "published", "protocol", "mode", "host_ip"}),
     ignored={"app_protocol": "ports are carried as they are"},
 )
+_EXCLUSIVE = {"exclusive": "Write `x-exclusive: true`, which Docker tolerates."}
 MOUNT = Vocabulary(
     frozenset({"type", "source", "target", "read_only", "tmpfs", "volume", "bind"}),
     ignored={"consistency": "it matters on desktops only"},
-    refused={"image": "Use a volume that the image fills, or a config."},
+    refused={"image": "Use a volume that the image fills, or a config.", **_EXCLUSIVE},
 )
 BIND = Vocabulary(frozenset({"propagation", "create_host_path", "recursive"}), ignored={"selinux": _CLUSTER})
 TMPFS = Vocabulary(frozenset({"size", "mode"}))
 VOLUME_OPTIONS = Vocabulary(frozenset({"nocopy", "subpath"}), refused={"labels": _LATER})
-VOLUME = Vocabulary(frozenset({"driver", "driver_opts", "external", "labels", "name"}))
+VOLUME = Vocabulary(frozenset({"driver", "driver_opts", "external", "labels", "name"}), refused=_EXCLUSIVE)
 """An entry of the top level's `volumes:`."""
 
 NETWORK = Vocabulary(

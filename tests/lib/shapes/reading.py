@@ -14,6 +14,7 @@ from pyswarm.manager.explain.explanation import explain_node, explain_service, e
 from pyswarm.manager.explain.happenings import happenings
 from pyswarm.manager.explain.powers import Places
 from pyswarm.manager.explain.preview import changed_specs, forecast
+from pyswarm.manager.explain.volume_warnings import volume_warnings
 from pyswarm.manager.orchestrator.late import Meanwhile, by_slot, first_part, still_valid
 from pyswarm.manager.store.changes import Create, Update
 from pyswarm.proto.model.confinement import Allowance, Confinement
@@ -251,6 +252,16 @@ def _(size: int) -> Work:
     service = a_service(replicas=size)
     changes = [Create(service), Create(a_revision(service))]
     return partial(forecast, seen_by(nodes_for(size)), changes, [service.id], now=NOW)
+
+
+@shape(volume_warnings, "many services that write one volume")
+def _(size: int) -> Work:
+    container = ContainerSpec(mounts=(Mount(MountType.VOLUME, "shared", "/data"),))
+    services = [a_service(f"s{n:06}", spec=a_service_spec(f"s{n:06}", container=container)) for n in range(size)]
+    places = nodes(3)
+    tasks = [task for service in services for task in replicas(service, 1, places)]
+    snapshot = seen_by([*services, *map(a_revision, services)], places, tasks)
+    return partial(volume_warnings, snapshot, [service.spec for service in services])
 
 
 @shape(forecast, "another image")

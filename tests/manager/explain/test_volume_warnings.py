@@ -1,16 +1,9 @@
 """A spec whose tasks could write one volume together gets a warning with the volume, the risk and the remedy."""
 
-from collections.abc import Callable
-from functools import partial
-
 import pytest
-from lib.builders import a_service
-from lib.growth import growth
 from lib.volume_world import BIND, LOCAL, NFS, PLUGIN, START_FIRST, VolumeWorld, exclusive, mounting, read_only
 from msgspec.structs import replace
 
-from pyswarm.manager.explain.volume_warnings import volume_warnings
-from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.spec import CronSchedule, Mount, MoveConfig, ReplicatedJob, ServiceSpec
 from pyswarm.proto.model.states import Concurrency, UpdateOrder
 
@@ -88,12 +81,3 @@ def test_making_a_mount_exclusive_on_an_older_agent_is_warned_of():
     world.run(mounting(LOCAL))
     (warning,) = world.warnings(mounting(exclusive(LOCAL)))
     assert "the agent of node n1 is too old" in warning
-
-
-def test_warnings_for_many_services_of_one_volume_are_linear():
-    def prepare(size: int) -> Callable[[], object]:
-        specs = [mounting(LOCAL, name=f"s{n}") for n in range(size)]
-        snapshot = Snapshot.of(*(a_service(spec.name, spec=spec) for spec in specs), version=1)
-        return partial(volume_warnings, snapshot, specs)
-
-    assert growth(prepare, sizes=(60, 180, 540)) < 1.1

@@ -142,6 +142,14 @@ def test_a_task_waits_for_an_unavailable_node_and_the_warning_names_it(
     assert world.wait_reason("backup").startswith(f"waits for node n2, which has its volumes and {state}")
 
 
+def test_a_reader_stays_with_its_own_copy_when_the_writers_node_is_removed(world: VolumeWorld):
+    world.run(mounting(read_only(LOCAL), name="viewer", on="n3"))
+    lose_and_remove(world, "n2")
+    world.fail(world.running("viewer")[0])
+    world.settle()
+    assert world.nodes_of("viewer") == ["n3"]
+
+
 def test_a_waiting_job_follows_its_data_to_another_node(world: VolumeWorld):
     world.drain("n2")
     world.run(BACKUP)

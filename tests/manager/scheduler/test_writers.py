@@ -8,6 +8,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from lib.builders import a_node, a_revision, a_service, a_task
 from lib.growth import growth
+from lib.node_conditions import GrayWorld
 from lib.volume_world import BIND, LOCAL, NFS, PLUGIN, START_FIRST, VolumeWorld, exclusive, mounting, read_only
 from msgspec.structs import replace
 
@@ -16,6 +17,7 @@ from pyswarm.manager.orchestrator.services import update_service
 from pyswarm.manager.scheduler.schedule import schedule
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.codec.mount_claims import EXCLUSIVE_MOUNTS
+from pyswarm.proto.model.conditions import DAEMON_UNRESPONSIVE
 from pyswarm.proto.model.spec import CronSchedule, Mount, MoveConfig, ReplicatedJob
 from pyswarm.proto.model.states import Availability, Concurrency, TaskState, UpdateOrder, UpdateState, VolumePolicy
 
@@ -110,6 +112,15 @@ def test_scaling_down_and_up_does_not_overlap(mount: Mount):
     assert (world.nodes_of("db"), world.has_overlapped) == (["n1"], False)
 
 
+def test_one_task_that_does_not_stop_holds_no_other_replicas_back():
+    world = VolumeWorld()
+    world.run(mounting(BIND, name="old"))
+    world.hung.add(world.running("old")[0].id)
+    world.remove("old")
+    world.run(mounting(BIND, replicas=3))
+    assert {"n2", "n3"} <= set(world.nodes_of("db"))
+
+
 def test_scaling_down_during_a_start_first_update_keeps_a_task_running():
     world = VolumeWorld(1)
     world.run(mounting(BIND, replicas=2, update=START_FIRST))
@@ -155,6 +166,18 @@ def test_exclusive_shared_storage_waits_until_a_lost_node_is_back_or_removed(
     end(world, first)
     world.settle()
     assert (len(world.running("db")), world.has_overlapped) == (1, False)
+
+
+@pytest.mark.parametrize("mount", [BIND, NFS], ids=["bind", "nfs"])
+def test_a_task_that_an_unresponsive_node_never_started_blocks_nothing(mount: Mount):
+    world = GrayWorld()
+    world.dead.add("n1")
+    world.create(mounting(mount))
+    world.run_for(1)
+    assert [task.node_id for task in world.tasks("db")] == ["n1"]
+    world.set_conditions("n1", DAEMON_UNRESPONSIVE)
+    world.run_for(60)
+    assert world.nodes_running("db") == ["n2"]
 
 
 def test_shared_storage_that_is_not_exclusive_fails_over_as_before():
