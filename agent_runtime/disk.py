@@ -1,4 +1,4 @@
-"""What images, containers and volumes take up on this node's disk."""
+"""Disk usage of this node's images, containers and volumes."""
 
 import asyncio
 import os
@@ -24,10 +24,10 @@ class Disk:
         self._inventory = inventory
         self._volumes = volumes
         self._layers: dict[str, int] = {}
-        """Layers never change: to look at their files once is enough."""
+        """Cached layer sizes. Layers never change, so each is measured once."""
 
     async def usage(self, *, containers_only: bool, ids: Sequence[str] = ()) -> pb.DiskUsage:
-        """Return what is taken up; of containers only by those `ids` that are there, if any are given."""
+        """Return the disk usage. If `ids` is given, only those containers are counted; unknown IDs are skipped."""
         entries = filter(None, map(self._inventory.find, ids)) if ids else self._inventory
         usage = await asyncio.to_thread(_of_containers, {entry.record.id: entry.directory for entry in entries})
         if not containers_only:
@@ -35,7 +35,7 @@ class Disk:
         return usage
 
     async def _kept(self) -> pb.DiskUsage:
-        """Return what outlives containers: layers and volumes."""
+        """Return the usage of what outlives containers: layers and volumes."""
         images = []
         for image in await self._images.images():
             with suppress(NotFound):  # it was removed a moment ago
@@ -59,7 +59,7 @@ def _of_containers(folders: Mapping[str, Path]) -> pb.DiskUsage:
         upper = f"{folder}/upper"
         written = tree_bytes(upper)
         usage.containers[name] = written + tree_bytes(str(folder), but=(upper, f"{folder}/{OWN}"))
-        # What each start writes there is no work of the container's; Docker keeps those files elsewhere.
+        # The /etc files generated at each start do not count as written by the container; Docker stores them elsewhere.
         usage.written[name] = max(0, written - _bytes_of_ours(upper))
     return usage
 

@@ -1,12 +1,12 @@
-"""End a node's containers in order when its machine goes down.
+"""Stop a node's containers gracefully when the host shuts down.
 
-Containers outlive the daemons, so nobody ends them by ending those: systemd would tell all processes that are left to
-end and wait 90 seconds for those that do not listen, as a container's first process mostly does not. So the unit
-`pyswarm-containers` has this run before it ends the daemons.
+Containers outlive the daemons, so stopping the daemons does not stop them. systemd would send SIGTERM to all remaining
+processes and wait 90 seconds for those that ignore it, as a container's PID 1 mostly does. The unit
+`pyswarm-containers` therefore runs this before it stops the daemons.
 
-The worker knows best how a task is to be stopped, and whom to tell: it is asked first, through pyswarmd, which then
-ends all daemons. What runs all the same, because they were not there or had to be killed, is adopted here as the next
-daemon would: no output and no exit code is lost.
+The worker knows how to stop each task and whom to notify, so it is asked first, through pyswarmd, which then stops all
+daemons. Containers that still run, because the daemons were down or had to be killed, are adopted here as the next
+daemon would adopt them, so no output or exit code is lost.
 """
 
 import asyncio
@@ -24,16 +24,16 @@ log = get_logger(__name__)
 BECAUSE = "the machine was shut down while it was running"
 
 _DAEMONS_SECONDS = 15.0
-"""How long pyswarmd may take to end its daemons after the tasks."""
+"""How long pyswarmd may take to stop its daemons after the tasks."""
 
 _LEAST_SECONDS = 1.0
-"""What is left to containers whose tasks took all the time there was: their stop signal has mostly been sent."""
+"""Grace period for containers when the tasks used up all the time. Most have already received their stop signal."""
 
 
 async def end_everything(
     paths: NodePaths, config: NodeSettings, open_images: Callable[[], ImageStore], *, seconds: float
 ) -> None:
-    """Leave no container running; takes little more than `seconds`. Raises as `put_together` does."""
+    """Stop every container; takes little more than `seconds`. Raises the same errors as `assemble`."""
     now = asyncio.get_running_loop().time
     ends_at = now() + seconds
     await tell_supervisor(

@@ -2,8 +2,8 @@
 
     python -m pyswarm.agent_runtime.main --root ROOT
 
-One daemon per root. SIGTERM stops it gracefully; containers and their spawner go on and are adopted by the next one.
-With `--end-containers SECONDS` it serves nobody, but ends what runs on a machine that goes down (`ending.py`).
+One daemon per root. SIGTERM stops it gracefully; containers and their spawner keep running and are adopted by the next
+daemon. With `--end-containers SECONDS` it does not serve, but stops all containers for a host shutdown (`shutdown.py`).
 """
 
 import argparse
@@ -58,12 +58,12 @@ _GOODBYE_SECONDS = 1.0
 
 def main() -> None:
     parser = argparse.ArgumentParser(prog="pyswarm-runtime", description="Images and containers of one node.")
-    parser.add_argument("--root", help="directory under which the node keeps everything (default: PYSWARM_ROOT or /)")
+    parser.add_argument("--root", help="root directory for all of the node's data (default: PYSWARM_ROOT or /)")
     parser.add_argument(
         "--end-containers",
         metavar="SECONDS",
         type=float,
-        help="the machine goes down: end the node's tasks and containers in order, within so many seconds, and exit",
+        help="for host shutdown: stop the node's tasks and containers gracefully within SECONDS, then exit",
     )
     arguments = parser.parse_args()
     paths = NodePaths.from_environment(arguments.root)
@@ -92,8 +92,7 @@ def _registry_images(paths: NodePaths, config: NodeSettings) -> ImageStore:
 
 
 def run(work: Coroutine[Any, Any, None]) -> None:
-    """Run `work` on the daemon's kind of loop: a container's life takes some thirty turns of it, and uvloop's cost
-    less."""
+    """Run `work` on uvloop: a container's lifecycle takes about thirty loop iterations, which are cheaper there."""
     repair_timeouts()
     uvloop.run(work)
 
@@ -125,7 +124,7 @@ async def serve(paths: NodePaths, config: NodeSettings, open_images: Callable[[]
         services.append(partial(add_LayerExchangeServicer_to_server, exchange))
         server = await serve_unix(paths.runtime_socket, services)
         log.info("serving", socket=paths.runtime_socket, cgroups=cgroups.layout.version, containers=len(inventory))
-        # What is there by now stays: the garbage collector need not walk through it again and again.
+        # Everything allocated so far is long-lived, so the garbage collector need not scan it again.
         gc.collect()
         gc.freeze()
         sparing = tasks.create_task(give_back_at_rest(trim_heap), name="memory")

@@ -1,4 +1,4 @@
-"""All volumes of this node as others are told of them: those with a name, and those that go with a container."""
+"""List, create and remove this node's volumes: named ones, and anonymous ones that belong to a container."""
 
 import asyncio
 import os
@@ -25,7 +25,7 @@ class NodeVolumes:
         self._host = host
 
     async def all(self) -> list[pb.Volume]:
-        """Return every volume, those with a name first."""
+        """Return every volume, named ones first."""
         stored = await asyncio.to_thread(self._volumes.all)
         held = holders(entry.record for entry in self._inventory)
         return [*(self._named(volume, held) for volume in stored), *map(_message, self._own())]
@@ -60,7 +60,7 @@ class NodeVolumes:
         return self._named(volume, holders(entry.record for entry in self._inventory))
 
     async def remove(self, name: str) -> None:
-        """Return when its files are gone. Raises FailedPrecondition while a container has it, NotFound."""
+        """Remove a volume and wait until its files are gone. Raises NotFound, or FailedPrecondition if it is in use."""
         ids = holders(entry.record for entry in self._inventory).get(name)
         if ids is None:
             ids = [volume.record.id for volume in self._own() if volume.name == name]
@@ -68,7 +68,7 @@ class NodeVolumes:
             raise FailedPrecondition(
                 f"volume {name} is in use by {', '.join(ids)}", remedy="Remove these containers first."
             )
-        # Before anything is waited for: a container that is created meanwhile would lose what it writes.
+        # Before the first await: a container that is created meanwhile would lose what it writes.
         origin = self._volumes.origin_of(name)
         removed = self._volumes.take_away(name)
         await asyncio.to_thread(self._volumes.erase, removed)

@@ -1,5 +1,4 @@
-"""What knows of a node's containers, put together: for the daemon, and for whoever takes its place when the machine
-goes down (`ending.py`)."""
+"""Wire up the components that manage a node's containers, for the daemon and for host shutdown (`shutdown.py`)."""
 
 import asyncio
 import fcntl
@@ -55,7 +54,7 @@ from pyswarm.proto.paths import NodePaths
 
 @dataclass(frozen=True)
 class Parts:
-    """The containers, adopted, and what they are made with."""
+    """The adopted containers and the components that manage them."""
 
     images: ImageStore
     cgroups: Cgroups
@@ -73,7 +72,7 @@ class Parts:
     protection: NodeProtection
 
     def close(self) -> None:
-        """Let go of everything; containers go on."""
+        """Release all resources; containers keep running."""
         self.containers.close()
         self.mounted.close()
         self.spawner.close()
@@ -84,11 +83,11 @@ class Parts:
 async def put_together(
     paths: NodePaths, config: NodeSettings, open_images: Callable[[], ImageStore], tasks: asyncio.TaskGroup
 ) -> Parts:
-    """Take over the containers of this root. Raises FailedPrecondition when a living daemon has them."""
+    """Adopt the containers of this root. Raises FailedPrecondition if a running daemon owns them."""
     _only_daemon(paths)
     images = open_images()
     _raise_descriptor_limit()
-    # Nothing of ours may be read through /proc by a container that shares our user.
+    # A container that runs as the same user must not be able to read this process through /proc.
     syscalls.prctl(n.PR_SET_DUMPABLE, 0)
     layout = cgroup_layout.detect()
     place = place_of_containers(config.cgroup_parent, layout, paths.given_cgroup)
@@ -188,7 +187,7 @@ def _own_limits(inventory: Inventory, container_id: str) -> Limits | None:
 
 
 def _teller_of_volumes(events: Events) -> Callable[[str, str, str], None]:
-    """Return what tells of a volume in any thread: in the loop's own at once, so that the order of events is kept."""
+    """Return a thread-safe emitter of volume events. On the loop's thread it emits at once, to preserve event order."""
     loop, own = asyncio.get_running_loop(), threading.get_ident()
 
     def tell(action: str, name: str, driver: str) -> None:
@@ -201,7 +200,7 @@ def _teller_of_volumes(events: Events) -> Callable[[str, str, str], None]:
 
 
 def _only_daemon(paths: NodePaths) -> None:
-    """Hold a lock for as long as we live: two daemons would fight over the same containers."""
+    """Hold a lock until the process exits, so that two daemons never manage the same containers."""
     paths.runtime.mkdir(parents=True, exist_ok=True)
     descriptor = os.open(paths.runtime / "lock", os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
     try:

@@ -1,4 +1,4 @@
-"""Tell what a long piece of work reports, for as long as somebody listens."""
+"""Stream the progress of a long operation for as long as the client listens."""
 
 import asyncio
 from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
@@ -12,9 +12,10 @@ _QUEUE = 256
 async def reported(
     work: Callable[[Callable[[T], None]], Awaitable[Sequence[T]]], tasks: asyncio.TaskGroup
 ) -> AsyncGenerator[T]:
-    """Yield what `work` reports meanwhile, then what it returns; raise what it raises. Who goes away ends it.
+    """Yield the progress that `work` reports, then its results; raise what it raises. Closing the stream cancels
+    `work`.
 
-    Reports are news, not history: when nobody reads as fast, the oldest are dropped. What is returned never is.
+    If the reader is too slow, the oldest progress updates are dropped. Results are never dropped.
     """
     news: asyncio.Queue[T | None] = asyncio.Queue(_QUEUE)
     results: Sequence[T] | Exception = ()

@@ -1,6 +1,6 @@
-"""Watch how full the disk is, and have old images leave when it passes the mark (`image/clearing.py`).
+"""Image garbage collection trigger: monitor disk usage, and remove old images when it exceeds the threshold.
 
-A node that has room only notes which images are used, and imports nothing for it.
+Below the threshold it only records which images are in use, and does not import the collector (`image/clearing.py`).
 """
 
 import asyncio
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 log = get_logger(__name__)
 
 LOOK_SECONDS = 60.0
-"""The kernel has no event for a disk that fills."""
+"""Polled, because the kernel has no event for a disk that fills up."""
 
 
 class Room:
@@ -38,13 +38,13 @@ class Room:
         self._used_at: dict[str, float] = {}
 
     async def keep(self) -> None:
-        """Look at the disk now and then, until cancelled."""
+        """Check disk usage periodically until cancelled."""
         while True:
             await asyncio.sleep(LOOK_SECONDS)
             try:
                 await self.look()
             except (SwarmError, OSError) as error:
-                log.warning("no room could be made for images", error=error)
+                log.warning("image garbage collection failed", error=error)
 
     async def look(self) -> None:
         self._note_use()

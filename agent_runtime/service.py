@@ -1,4 +1,4 @@
-"""The Runtime service: decode, call, encode. Errors are raised; proto/rpc turns them into statuses."""
+"""The gRPC servicer of the Runtime service. It raises errors, which proto/rpc converts to statuses."""
 
 import asyncio
 import os
@@ -38,7 +38,7 @@ log = get_logger(__name__)
 
 
 class RuntimeService(rpc.RuntimeServicer):
-    """Images and containers of this node; `tasks` owns pulls under way."""
+    """Images and containers of this node; `tasks` owns the pulls in progress."""
 
     def __init__(
         self,
@@ -351,7 +351,7 @@ class RuntimeService(rpc.RuntimeServicer):
             attachment.close()
 
     def close(self) -> None:
-        """Let go of processes under way; they go on."""
+        """Detach from running exec processes; they keep running."""
         for session in self._sessions:
             session.cancel()
 

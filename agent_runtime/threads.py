@@ -1,4 +1,4 @@
-"""Work in threads, which nobody can stop."""
+"""Run blocking work in threads, which cannot be cancelled."""
 
 import asyncio
 from collections.abc import Callable
@@ -12,11 +12,12 @@ _LONG = ThreadPoolExecutor(_LONG_AT_ONCE, "long")
 
 
 async def to_its_end(work: Callable[[], T], *, takes_long: bool = False) -> T:
-    """Do something in a thread; who is cancelled meanwhile goes on only once it is done.
+    """Run `work` in a thread. On cancellation, wait for it to finish, then re-raise.
 
-    Else it would go on by itself, with what its caller has closed, given to others or cleared away. `takes_long`: it
-    may take the disk a minute, as to unpack a layer; the loop's own threads, of which there may be five, are for what
-    containers need to start, and for joining them: a health check is not to wait for a pull.
+    Otherwise it would keep using resources that its caller has closed, reused or deleted. Pass `takes_long` for work
+    that may keep the disk busy for a minute, such as unpacking a layer. It uses a separate pool, because the default
+    one may have only five threads and is needed for container starts and execs: a health check must not wait for a
+    pull.
     """
     done = asyncio.get_running_loop().run_in_executor(_LONG if takes_long else None, work)
     try:

@@ -117,11 +117,11 @@ EXAMPLES: Mapping[str, str] = {
     "version": "pyswarm version",
     "completion": "source <(pyswarm completion bash)",
 }
-"""By the words of the command. What goes by another name as well (`ps`, `rmi`) stands here once."""
+"""Keyed by command path. An alias (`ps`, `rmi`) shares the entry of its command."""
 
 
 def example_of(path: str) -> str:
-    """Return the example of a command by the words that were typed, or "" for one that has none."""
+    """Return the example for a command path as typed, or "" if there is none."""
     words = path.removeprefix("pyswarm ").removeprefix("swarm ")
     words = {"ps": "container ls", "container ps": "container ls", "images": "image ls", "rmi": "image rm"}.get(
         words, {"builder build": "build", "stack up": "stack deploy", "stack down": "stack rm"}.get(words, words)

@@ -1,7 +1,7 @@
-"""How the command line fails: `Error: <cause>` and the remedy on standard error, and an exit status.
+"""CLI error reporting: `Error: <cause>` and the remedy on standard error, and an exit status.
 
-1 for what the cluster or the machine refused, 125 for flags that do not exist or have bad values (as
-Docker's), 130 for Ctrl-C.
+The status is 1 when the cluster or the machine rejects a request, 125 for an unknown flag or a bad flag value (as in
+Docker), and 130 for Ctrl-C.
 """
 
 import click
@@ -15,7 +15,7 @@ EXIT_INTERRUPTED = 130
 
 
 def explain(error: Exception) -> tuple[str, int]:
-    """Return (text for standard error, exit status) for an error that reached the edge."""
+    """Return (text for standard error, exit status) for an error that no command handled."""
     if isinstance(error, click.exceptions.NoArgsIsHelpError):
         return error.format_message(), 0
     if isinstance(error, click.UsageError):
@@ -44,7 +44,7 @@ def error_text(error: SwarmError) -> str:
 
 
 def _is_of_a_flag(error: click.UsageError) -> bool:
-    """Whether a flag does not exist or has a bad value, as opposed to what an argument says."""
+    """Whether the error is about an unknown flag or a bad flag value, as opposed to a positional argument."""
     if isinstance(error, click.BadParameter):
         return not isinstance(error, click.MissingParameter) and not isinstance(error.param, click.Argument)
     return isinstance(error, click.NoSuchOption | click.BadOptionUsage)

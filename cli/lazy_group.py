@@ -18,7 +18,7 @@ class Lazy(NamedTuple):
 
 
 class LazyGroup(click.Group):
-    """`instead`: what to do for words that others know and this group does not."""
+    """`instead` maps commands that other tools have and this group lacks to a hint on what to use."""
 
     def __init__(
         self,
@@ -59,4 +59,4 @@ class LazyGroup(click.Group):
 
 def _guess(path: str, word: str, known: Sequence[str]) -> str:
     near = get_close_matches(word, known, n=1)
-    return f"Did you mean `{path} {near[0]}`?" if near else f"`{path} --help` lists what there is."
+    return f"Did you mean `{path} {near[0]}`?" if near else f"See `{path} --help` for a list of commands."

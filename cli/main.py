@@ -1,4 +1,4 @@
-"""The `pyswarm` command: its words, its global options, and where errors become text and an exit status."""
+"""Entry point of `pyswarm`: the command table, global options, and the top-level error handler."""
 
 import sys
 from collections.abc import Mapping, Sequence
@@ -19,18 +19,18 @@ from pyswarm.proto.version import VERSION
 _COMMANDS = "pyswarm.cli.commands"
 
 _CLUSTER: Mapping[str, Lazy] = {
-    "init": Lazy(f"{_COMMANDS}.membership.init:init", "Make this node the first manager of a new cluster"),
+    "init": Lazy(f"{_COMMANDS}.membership.init:init", "Initialize a cluster with this node as its first manager"),
     "join": Lazy(f"{_COMMANDS}.membership.join:join", "Join a cluster as a worker or a manager"),
     "join-token": Lazy(f"{_COMMANDS}.membership.join_token:join_token", "Show or rotate a join token"),
-    "update": Lazy(f"{_COMMANDS}.membership.update:update", "Change the cluster's settings"),
-    "ca": Lazy(f"{_COMMANDS}.membership.ca:ca", "Print the root CA's certificate"),
+    "update": Lazy(f"{_COMMANDS}.membership.update:update", "Update the cluster's settings"),
+    "ca": Lazy(f"{_COMMANDS}.membership.ca:ca", "Display the root CA certificate"),
     "docker-certificate": Lazy(
-        f"{_COMMANDS}.membership.docker_certificate:docker_certificate", "Write a certificate for Docker's API over TCP"
+        f"{_COMMANDS}.membership.docker_certificate:docker_certificate", "Issue a TLS certificate for the Docker API"
     ),
-    "unlock": Lazy(f"{_COMMANDS}.membership.unlock:unlock", "Give this node's locked manager the unlock key"),
+    "unlock": Lazy(f"{_COMMANDS}.membership.unlock:unlock", "Unlock this node's manager"),
     "unlock-key": Lazy(f"{_COMMANDS}.membership.unlock:unlock_key", "Show or rotate the unlock key"),
-    "backup": Lazy(f"{_COMMANDS}.membership.backup:backup", "Write the cluster's state to a sealed file"),
-    "restore": Lazy(f"{_COMMANDS}.membership.backup:restore", "Make a cluster out of a backup"),
+    "backup": Lazy(f"{_COMMANDS}.membership.backup:backup", "Back up the cluster state to an encrypted file"),
+    "restore": Lazy(f"{_COMMANDS}.membership.backup:restore", "Restore a cluster from a backup"),
     "leave": Lazy(f"{_COMMANDS}.membership.leave:leave", "Leave the cluster"),
 }
 
@@ -42,28 +42,28 @@ _ALL: Mapping[str, Lazy] = {
     "node": Lazy(f"{_COMMANDS}.node:node", "Manage the cluster's nodes"),
     "service": Lazy(f"{_COMMANDS}.services.service:service", "Manage services"),
     "stack": Lazy(f"{_COMMANDS}.stacks.stack:stack", "Manage stacks: services described in a Compose file"),
-    "network": Lazy(f"{_COMMANDS}.networks.network:network", "Manage networks: where services find each other by name"),
-    "secret": Lazy(f"{_COMMANDS}.payload:secret", "Manage secrets: what tasks must know and nobody else"),
-    "config": Lazy(f"{_COMMANDS}.payload:config", "Manage configs: files for tasks"),
+    "network": Lazy(f"{_COMMANDS}.networks.network:network", "Manage networks"),
+    "secret": Lazy(f"{_COMMANDS}.payload:secret", "Manage secrets"),
+    "config": Lazy(f"{_COMMANDS}.payload:config", "Manage configs"),
     "container": Lazy(f"{_COMMANDS}.containers.container:container", "Manage the containers on this node"),
     "image": Lazy(f"{_COMMANDS}.images.image:image", "Manage the images on this node"),
     "build": Lazy(f"{_COMMANDS}.images.build:build", "Build an image from a Dockerfile"),
     "builder": Lazy(f"{_COMMANDS}.images.build_cache:builder", "Manage the build cache of this node"),
     "volume": Lazy(f"{_COMMANDS}.volume:volume", "Manage the volumes on this node"),
-    "inspect": Lazy(f"{_COMMANDS}.inspect:inspect", "Print everything about whatever goes by a name"),
-    "login": Lazy(f"{_COMMANDS}.images.login:login", "Log this node in at a registry"),
-    "logout": Lazy(f"{_COMMANDS}.images.login:logout", "Forget this node's login at a registry"),
-    "events": Lazy(f"{_COMMANDS}.events:events", "Tell what happens in the cluster"),
-    "why": Lazy(f"{_COMMANDS}.why:why", "Say why a task, a service or a node is as it is"),
-    "raft": Lazy(f"{_COMMANDS}.membership.raft:raft", "See how the managers' consensus fares"),
+    "inspect": Lazy(f"{_COMMANDS}.inspect:inspect", "Return low-level information on objects"),
+    "login": Lazy(f"{_COMMANDS}.images.login:login", "Log in to a registry"),
+    "logout": Lazy(f"{_COMMANDS}.images.login:logout", "Log out from a registry"),
+    "events": Lazy(f"{_COMMANDS}.events:events", "Get real time events from the cluster"),
+    "why": Lazy(f"{_COMMANDS}.why:why", "Explain the state of a task, a service or a node"),
+    "raft": Lazy(f"{_COMMANDS}.membership.raft:raft", "Show Raft status and rotate its encryption key"),
     "info": Lazy(f"{_COMMANDS}.info:info", "Show this node, its daemons and its cluster"),
-    "doctor": Lazy(f"{_COMMANDS}.doctor:doctor", "Check this machine and its ways to the managers"),
-    "version": Lazy(f"{_COMMANDS}.version:version", "Show the versions of client and manager"),
-    "completion": Lazy(f"{_COMMANDS}.completion:completion", "Print the completion script of a shell"),
-    "deploy": Lazy("pyswarm.deploy.machines.commands.deploy:deploy", "Make a cluster on a cloud or on any machines"),
-    "lab": Lazy("pyswarm.deploy.lab.cli:lab", "Run a whole cluster on this machine, to try and to test"),
+    "doctor": Lazy(f"{_COMMANDS}.doctor:doctor", "Check this machine and its connectivity to the managers"),
+    "version": Lazy(f"{_COMMANDS}.version:version", "Show the client and manager versions"),
+    "completion": Lazy(f"{_COMMANDS}.completion:completion", "Print a shell completion script"),
+    "deploy": Lazy("pyswarm.deploy.machines.commands.deploy:deploy", "Deploy a cluster to a cloud or to any machines"),
+    "lab": Lazy("pyswarm.deploy.lab.cli:lab", "Run a whole cluster on this machine, for testing"),
     "swarm": Lazy("pyswarm.cli.main:swarm", "The same as init, join, join-token and leave", is_hidden=True),
-    "system": Lazy("pyswarm.cli.main:system", "See what takes up this node's disk, and make room"),
+    "system": Lazy("pyswarm.cli.main:system", "Show disk usage and remove unused data"),
 }
 
 _SHORT: Mapping[str, Lazy] = {
@@ -101,15 +101,15 @@ _SHORT: Mapping[str, Lazy] = {
         ("tag", "image tag", "images.image:tag"),
     )
 }
-"""What Docker's users type without the noun."""
+"""Docker's top-level shortcuts, such as `ps` for `container ls`."""
 
 
 _INSTEAD: Mapping[str, str] = {
     "buildx": "`pyswarm build` has the options of `docker buildx build`.",
     "compose": "Deploy the file as a stack: `pyswarm stack deploy -c compose.yaml NAME`.",
-    "context": "Name a manager instead: `pyswarm --host HOST`, or PYSWARM_HOST.",
+    "context": "Specify a manager instead: `pyswarm --host HOST`, or PYSWARM_HOST.",
 }
-"""What to do for words of Docker's that have no counterpart."""
+"""Hints for Docker commands that pyswarm does not have."""
 
 
 class _Root(LazyGroup):
@@ -123,7 +123,7 @@ class _Root(LazyGroup):
         except (click.Abort, KeyboardInterrupt):
             sys.exit(EXIT_INTERRUPTED)
         except (click.ClickException, SwarmError, OSError, UnicodeError) as error:
-            # Not a broken pipe: Click ends us with status 1 when whoever read our output has had enough.
+            # A broken pipe does not get here: Click exits with status 1 when the reader of our output closes it.
             text, failed = explain(error)
             click.echo(text, err=True)
             sys.exit(failed)
@@ -136,17 +136,19 @@ class _Root(LazyGroup):
     lazy={**_ALL, **_SHORT},
     instead=_INSTEAD,
     context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 120},
-    help="A cluster orchestrator with Swarm's verbs. `pyswarm COMMAND --help` tells more.",
+    help="A cluster orchestrator with Docker Swarm's commands. Run `pyswarm COMMAND --help` for more information.",
 )
 @click.version_option(VERSION, "-v", "--version", message="%(prog)s version %(version)s")
-@click.option("--root", envvar="PYSWARM_ROOT", default="/", metavar="DIR", help="Where this node keeps its files (/).")
+@click.option(
+    "--root", envvar="PYSWARM_ROOT", default="/", metavar="DIR", help="Root directory of this node's files (default /)."
+)
 @click.option(
     "-H",
     "--host",
     envvar="PYSWARM_HOST",
     default="",
     metavar="HOST[:PORT]",
-    help="Talk to the manager at this address.",
+    help="Address of the manager to connect to.",
 )
 @click.pass_context
 def cli(ctx: click.Context, root: str, host: str) -> None:
@@ -162,10 +164,10 @@ def swarm() -> None:
     cls=LazyGroup,
     lazy={
         **{name: _ALL[name] for name in ("info", "events")},
-        "df": Lazy(f"{_COMMANDS}.disk_usage:disk_usage", "Show what takes up this node's disk"),
-        "prune": Lazy(f"{_COMMANDS}.prune:prune_system", "Remove what this node no longer needs"),
+        "df": Lazy(f"{_COMMANDS}.disk_usage:disk_usage", "Show this node's disk usage"),
+        "prune": Lazy(f"{_COMMANDS}.prune:prune_system", "Remove unused data from this node"),
     },
-    help="This node and its cluster; `info` and `events` also go without `system`.",
+    help="Manage this node. `info` and `events` also work without `system`.",
 )
 def system() -> None:
     pass

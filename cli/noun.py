@@ -1,7 +1,7 @@
-"""Commands that take Docker's spellings of options: `--detach=false`, and `-c=FILE` for `-c FILE`.
+"""Click command and group classes that accept Docker's option syntax: `--detach=false`, and `-c=FILE` for `-c FILE`.
 
-Click knows switches without a value only. An optional value would swallow the word after the switch, so the spelling
-is changed before Click sees it.
+Click's boolean flags take no value, and an optional value would swallow the next argument, so the arguments are
+rewritten before Click parses them.
 """
 
 from collections.abc import Iterator, Sequence
@@ -24,12 +24,12 @@ class Command(click.Command):
         super().format_epilog(ctx, formatter)
         if example := example_of(ctx.command_path):
             with formatter.section("Example"):
-                # Not wrapped: it is there to be copied.
+                # Not wrapped, so that it can be copied.
                 formatter.write(f"{'':>{formatter.current_indent}}{example}\n")
 
 
 class Noun(click.Group):
-    """A group such as `service`, whose verbs are such commands. `ls` and `rm` also go by `list` and `remove`."""
+    """A group of such commands, for example `service`. `list` and `remove` are aliases of `ls` and `rm`."""
 
     command_class = Command
 
@@ -38,7 +38,7 @@ class Noun(click.Group):
 
 
 def _plain(words: Sequence[str], options: dict[str, click.Option], *, is_mixed: bool) -> Iterator[str]:
-    """Yield the words with options written as Click wants them; what is a value, or not for us, stays."""
+    """Yield the arguments with options in Click's syntax. Option values and unknown arguments are left unchanged."""
     rest = iter(words)
     for word in rest:
         if word == "--" or (not is_mixed and not word.startswith("-")):
@@ -60,14 +60,14 @@ def _plain(words: Sequence[str], options: dict[str, click.Option], *, is_mixed: 
 
 
 def _switched(name: str, option: click.Option, *, is_on: bool) -> Sequence[str]:
-    """Return the words for a switch that is on or off; a switch without an opposite is off when it is not named."""
+    """Return the arguments that set a boolean flag. A flag without a negative form is turned off by omitting it."""
     return (name,) if is_on else option.secondary_opts[:1]
 
 
 def _value_of_letter(word: str, options: dict[str, click.Option]) -> int:
-    """Return where the value begins of a letter that wants one, as in `-nx` and `-qnx`; 0 if there is none.
+    """Return the index at which a short option's value starts, as in `-nx` and `-qnx`; 0 if no option takes a value.
 
-    It is the next word if nothing is left of this one.
+    If the index is the end of `word`, the value is the next argument.
     """
     if word.startswith("-") and not word.startswith("--"):
         for position, letter in enumerate(word[1:], start=2):

@@ -1,4 +1,4 @@
-"""What the cluster answers, put together for showing (pure)."""
+"""Records that combine the managers' responses for display (pure)."""
 
 from msgspec import Struct
 
@@ -7,7 +7,7 @@ from pyswarm.proto.model.objects import Network, Node, Revision, Service, Task
 
 
 class ServiceRow(Struct, frozen=True):
-    """A service and how many of its tasks run and should; `completed` counts those of a job's present run."""
+    """A service with its running and desired task counts. `completed` counts the tasks of a job's current run."""
 
     service: Service
     running: int
@@ -33,9 +33,9 @@ class TaskList(Struct, frozen=True):
 
 
 class NetworkList(Struct, frozen=True):
-    """Stored networks. Something is on those with `used_ids`; `views` say what, where that was asked for.
+    """Networks. `used_ids` are those in use; `views` list what is attached, if that was requested.
 
-    `awaits_upgrade`: not all managers know networks yet, so none can be made.
+    `awaits_upgrade`: not all managers support networks yet, so none can be created.
     """
 
     networks: tuple[Network, ...] = ()
@@ -45,7 +45,7 @@ class NetworkList(Struct, frozen=True):
 
 
 class StackChange(Struct, frozen=True):
-    """`action` is created, updated, unchanged, removed, or kept for others that use it."""
+    """`action` is created, updated, unchanged, removed, or kept (because something else uses the object)."""
 
     id: str
     name: str

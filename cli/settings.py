@@ -1,4 +1,4 @@
-"""Options that go before the command, handed to every command."""
+"""Global options (`--root`, `--host`), passed to every command."""
 
 from dataclasses import dataclass
 

@@ -1,7 +1,7 @@
-"""The standard streams as a shell may leave them: closed, full, or of a terminal with another encoding.
+"""Handle standard streams that are closed, full, or connected to a terminal with another encoding.
 
-Text is UTF-8 both ways whatever the locale says, as Docker's is, so that what a script reads does not depend on it.
-Bytes that are none pass through.
+As in Docker, text is UTF-8 in both directions regardless of the locale, so that scripts get the same output everywhere.
+Bytes that are not valid UTF-8 pass through.
 """
 
 import os
@@ -10,9 +10,9 @@ from io import TextIOWrapper
 
 
 def prepare() -> None:
-    """Make all three usable; one that was closed (`>&-`) is /dev/null.
+    """Make stdin, stdout and stderr usable; a closed stream (`>&-`) is reopened on /dev/null.
 
-    Else the next file or socket that is opened would get its number, and what is printed.
+    Otherwise the next file or socket to be opened would get its descriptor, and with it the printed output.
     """
     sys.stdin = sys.stdin or open(os.devnull)  # noqa: SIM115
     sys.stdout = sys.stdout or open(os.devnull, "w")  # noqa: SIM115
@@ -23,7 +23,7 @@ def prepare() -> None:
 
 
 def drop_what_cannot_be_written() -> None:
-    """Forget what is left for a standard output that is broken: Python would complain of it once more at its end."""
+    """Flush stdout, or discard its buffer if it is broken: Python would report the error again at exit."""
     try:
         sys.stdout.flush()
     except OSError:
@@ -31,5 +31,5 @@ def drop_what_cannot_be_written() -> None:
 
 
 def abandon_output() -> None:
-    """Have what is printed from now on, and what is left to print, go nowhere."""
+    """Redirect buffered and future standard output to /dev/null."""
     os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())

@@ -1,4 +1,4 @@
-"""Write a file that has its name only once it is whole."""
+"""Write a file atomically: to a temporary file first, then rename."""
 
 import os
 import tempfile
@@ -10,9 +10,10 @@ from typing import BinaryIO, cast
 
 @contextmanager
 def written_whole(path: Path) -> Iterator[BinaryIO]:
-    """Yield a new file that takes the place of `path` at the end of the block, and is gone if that fails.
+    """Yield a temporary file that replaces `path` at the end of the block, or is deleted if the block fails.
 
-    As with Docker only its owner can read it. What is no file, as /dev/null or a pipe, is written to as it is.
+    As in Docker, only its owner can read it. Anything but a regular file, such as /dev/null or a pipe, is written
+    directly.
     """
     if path.exists() and not path.is_file():
         with path.open("wb") as file:

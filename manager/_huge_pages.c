@@ -1,4 +1,4 @@
-/* Give Python's objects memory in huge pages. Who uses it, and why: memory.py. */
+/* Arena allocator that places Python objects in transparent huge pages. See memory.py for the reasons. */
 
 #define PY_SSIZE_T_CLEAN
 #include <Python.h>
@@ -8,8 +8,8 @@
 #define ARENA ((size_t)1 << 20)
 #define ROOM ((size_t)1 << 38)
 
-/* Room in the address space, from which arenas of objects are taken one after the other: only so are they neighbours, two
-   to a page. Who asks for one holds the interpreter's lock. */
+/* Reserved address range from which arenas are allocated sequentially, so that two adjacent arenas share a huge page.
+  Callers that allocate an arena hold the GIL. */
 static char *room, *unused, *writable;
 static void *returned;
 static PyObjectArenaAllocator others;
@@ -22,7 +22,7 @@ static int is_ours(void *arena)
 static void *take(void *context, size_t size)
 {
     (void)context;
-    /* Threads get their stacks of frames here too: they are smaller, and maybe made without the lock. */
+    /* Threads allocate their frame stacks here too: those are smaller, and may be allocated without the GIL. */
     if (size != ARENA)
         return others.alloc(others.ctx, size);
     if (returned != NULL) {
@@ -47,7 +47,7 @@ static void give_back(void *context, void *arena, size_t size)
         others.free(others.ctx, arena, size);
         return;
     }
-    /* The system has it back but for one small page, which says what was returned before. */
+    /* Return the memory to the kernel, except for one small page that holds the free list's next pointer. */
     madvise(arena, size, MADV_DONTNEED);
     *(void **)arena = returned;
     returned = arena;
@@ -64,7 +64,7 @@ static PyObject *use_huge_pages(PyObject *module, PyObject *arguments)
     (void)arguments;
     if (room != NULL)
         Py_RETURN_TRUE;
-    /* Nothing of it counts as memory in use before it may be written to. */
+    /* A PROT_NONE mapping does not count as committed memory. */
     char *found = mmap(NULL, ROOM + HUGE_PAGE, PROT_NONE, MAP_PRIVATE | MAP_ANONYMOUS | MAP_NORESERVE, -1, 0);
     if (found == MAP_FAILED)
         Py_RETURN_FALSE;

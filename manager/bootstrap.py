@@ -1,4 +1,4 @@
-"""`python -m pyswarm.manager.bootstrap`, as a pyswarmd of the first release calls it: see `member/bootstrap.py`."""
+"""Compatibility entry point, started by the first release's pyswarmd. See `member/bootstrap.py`."""
 
 from pyswarm.manager.member.bootstrap import main as main
 

@@ -1,6 +1,6 @@
-"""A manager's configuration: what pyswarmd wrote about the node, and what the administrator set.
+"""Manager configuration: the node record written by pyswarmd, plus the administrator's settings.
 
-Both are read once, at start.
+Both are read once, at startup.
 """
 
 from dataclasses import dataclass, field
@@ -13,7 +13,7 @@ from pyswarm.proto.node_record import read_node_record
 from pyswarm.proto.paths import API_PORT, BOOTSTRAP_PORT, RAFT_PORT, NodePaths
 
 QUORUM_LOST_ELECTIONS = 1.875
-"""So many of the longest election timeouts without a majority end a leadership: 1.5 s by default."""
+"""A leader steps down after this many maximum election timeouts without a quorum: 1.5 s by default."""
 
 
 @dataclass(frozen=True)
@@ -55,7 +55,7 @@ class ManagerConfig:
 
     @property
     def raft_settings(self) -> RaftSettings:
-        """A leader gives up later than others stand for election, however patient those are told to be."""
+        """The leader's step-down timeout always exceeds the followers' election timeout, however that is configured."""
         _, high = self.election_seconds
         return RaftSettings(
             heartbeat_seconds=self.heartbeat_seconds,
@@ -65,7 +65,7 @@ class ManagerConfig:
 
     @property
     def sealing(self) -> Path:
-        """Where this manager's data keys are."""
+        """The directory that holds this manager's data keys."""
         return self.paths.manager / "sealing"
 
 

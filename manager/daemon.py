@@ -1,4 +1,4 @@
-"""One manager, composed: consensus under a store, the API's doors on top, the leader's loops while it leads."""
+"""The manager daemon: wires together Raft, the store, the API listeners and the leader's loops."""
 
 import asyncio
 import gc
@@ -93,11 +93,13 @@ DUPLICATE_POLL_SECONDS = 1.0
 
 class ManagerDaemon:
     def __init__(self, config: ManagerConfig, unlock_keys: Sequence[bytes] = ()) -> None:
-        """`unlock_keys`: what may open this manager's state; in a new cluster, what locks it from the beginning."""
+        """`unlock_keys`: candidate keys for unlocking this manager's state. In a new cluster, the initial
+        autolock key.
+        """
         self._config = config
         self._unlock_keys = unlock_keys
         self._shown: Source = config.paths.certificates
-        """The certificate that others see: the node's, until this manager has its own."""
+        """The certificate presented to peers: the node's, until the manager has been issued a separate one."""
         self._admission = Admission(config, open_api=self._open_api)
         self._member = Member(config.raft_id, config.node_id, config.raft_addr, config.api_addr)
         self._clock = ClusterClock(SYSTEM_CLOCK)
@@ -122,8 +124,8 @@ class ManagerDaemon:
         certificate = ManagerCertificate(keys, ask=self._leaders_ca.certify, clock=self._clock)
         self._shown = certificate.certificates
         engine = self._engine = await self._become_a_member(keys)
-        # What was restored stays for long: a walk of the collector over a million objects holds up the loop for 0.6 s,
-        # which is longer than others wait for a leader.
+        # Restored objects are long-lived. A GC pass over a million objects blocks the event loop for 0.6 s, which can
+        # exceed the followers' election timeout.
         gc.freeze()
         try:
             async with AsyncExitStack() as stack, asyncio.TaskGroup() as group:
@@ -181,25 +183,28 @@ class ManagerDaemon:
             check_not_duplicate(self._config.paths)
 
     def _must_remember(self) -> None:
-        """Raise FailedPrecondition on a member whose journal is gone.
+        """Raise FailedPrecondition if this manager is a member but its journal is missing.
 
-        It would vote under its old raft id as if it had acknowledged nothing, and help another one that lacks what it
-        did into office.
+        It would vote under its old raft id as if it had acknowledged nothing, and could help elect a leader that lacks
+        committed entries.
         """
         config = self._config
         directory = config.paths.manager / "raft"
         undo_half_exchange(directory)
         if not config.is_first and not config.join_remote and not RaftEngine.has_journal(directory):
             raise FailedPrecondition(
-                f"this manager's journal is gone from {directory}, and with it what it promised to the others",
+                (
+                    f"this manager's journal is gone from {directory}, including its votes and the entries it "
+                    "acknowledged"
+                ),
                 remedy=STATE_ANEW,
             )
 
     async def _open_keys(self) -> KeyFile:
-        """Return this manager's keys, its certificate among them.
+        """Return this manager's key file, which includes its certificate.
 
-        One that is on its way into the group has none yet: it is certified, then told the unlock key, so that all it
-        ever writes is wrapped from the beginning.
+        A joining manager has none yet. It first obtains a certificate and then the unlock key, so that everything it
+        writes is encrypted from the start.
         """
         config = self._config
         if has_key_file(config.sealing) or RaftEngine.has_state(config.paths.manager / "raft"):
@@ -209,7 +214,7 @@ class ManagerDaemon:
         certificates = await self._admission.certificates()
         self._shown = lambda: certificates
         first = await self._admission.unlock_key()
-        # Before it is needed: whatever ends this process from here on, pyswarmd can start it again.
+        # Send the key before it is needed, so that pyswarmd can restart this process if it exits from here on.
         await self._tell_keys([first.key] if first.key else [])
         return create_key_file(config.sealing, kek=first, certificates=certificates)
 
@@ -218,7 +223,7 @@ class ManagerDaemon:
         directory = config.paths.manager / "raft"
         members: tuple[Member, ...] = (self._member,)
         if not config.is_first and not RaftEngine.has_state(directory):
-            # Take part first, be counted then: the entry that makes this manager a member may need its own vote.
+            # Start participating before joining: committing the entry that adds this manager may need its own vote.
             members = (*await self._admission.members(), self._member)
         return await RaftEngine.open(
             member=self._member,
@@ -236,7 +241,7 @@ class ManagerDaemon:
         )
 
     async def _plant_initial_objects(self, engine: RaftEngine, writer: Writer, kek: Kek) -> None:
-        """The first manager's first entry: what `pyswarm init` made."""
+        """Write the objects created by `pyswarm init` as the first manager's first entry."""
         file = initial_objects_file(self._config.paths)
         if not file.exists():
             return
@@ -246,7 +251,7 @@ class ManagerDaemon:
                 break
         if self._store.view.cluster is None:
             await writer.write([Create(self._as_member(o)) for o in objects])
-        # Holds the root CA's key: once it is in the sealed store, it must not lie beside it.
+        # The file contains the root CA key, which must not remain on disk once it is in the encrypted store.
         file.unlink()
 
     def _as_member(self, subject: Object) -> Object:
@@ -256,13 +261,13 @@ class ManagerDaemon:
         return subject
 
     async def _report(self, lock: Autolock) -> bool:
-        """Tell pyswarmd what this manager needs when it is started again, and that it need not join again."""
+        """Send pyswarmd the unlock keys for a restart, and report that this manager has joined."""
         if not await lock.tell_again():
             return False
         return await tell_supervisor(self._config.paths.supervisor_socket, {"op": "joined"}) is not None
 
     async def _tell_keys(self, keys: Sequence[bytes]) -> bool:
-        """Have pyswarmd start this manager with these unlock keys if it must; it keeps them in its memory alone."""
+        """Send pyswarmd the unlock keys with which to restart this manager. It holds them in memory only."""
         texts = [format_unlock_key(key) for key in keys]
         request = {"op": "unlock-keys", "keys": texts}
         return await tell_supervisor(self._config.paths.supervisor_socket, request) is not None
@@ -272,9 +277,9 @@ class ManagerDaemon:
     async def _serve(
         self, stack: AsyncExitStack, engine: RaftEngine, writer: Writer
     ) -> tuple[LeaderForwarder, LeaderForwarder]:
-        """Open the three doors; return what hands calls on to the leader.
+        """Start the three listeners and return the leader forwarders.
 
-        The unix socket comes last: that it answers means the manager is ready.
+        The unix socket starts last, because a response on it signals that the manager is ready.
         """
         config, store = self._config, self._store
         parts: dict[str, Any] = {"store": store, "writer": writer, "clock": self._clock, "entropy": SYSTEM_ENTROPY}
@@ -295,7 +300,7 @@ class ManagerDaemon:
         )
         for_people: list[AddServicer] = [
             lambda s: control_pb2_grpc.add_ControlServicer_to_server(control, s),
-            # Nodes call these two as well: each method says who may.
+            # Nodes call these two services as well; authorization is per method.
             lambda s: layers_pb2_grpc.add_ClusterImagesServicer_to_server(images, s),
             lambda s: networks_pb2_grpc.add_NetworksServicer_to_server(networks, s),
             lambda s: logs_pb2_grpc.add_LogsServicer_to_server(LogsServicer(broker, engine), s),
@@ -348,13 +353,13 @@ class ManagerDaemon:
         return is_here, leader.api_addr if leader is not None else None
 
     async def _leaders(self) -> AsyncIterator[str | None]:
-        """Yield the API address of whom this manager takes for the leader, or None, at each change."""
+        """Yield the API address of the current known leader, or None, on each leadership change."""
         assert self._engine is not None
         async for leadership in self._engine.watch_leadership():
             yield leadership.leader.api_addr if leadership.leader is not None else None
 
     def _check_time(self, certificate_pem: bytes) -> None:
-        """Let managers meet whose certificates are expired or not valid yet: only together can they renew them."""
+        """Check a peer certificate's validity period, but accept a renewable one: renewal needs a quorum."""
         try:
             check_time(certificate_pem, now=self._clock.now())
         except PermissionDenied as error:

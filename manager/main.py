@@ -1,12 +1,13 @@
-"""The manager daemon: the only place that builds everything and owns every long-lived task.
+"""Entry point of the manager daemon: the composition root, which owns every long-lived task.
 
     python -m pyswarm.manager.main --root ROOT [--unlock-keys-on-stdin]
 
-Order of life: read the configuration; open the state, for which a locked manager needs an unlock key from standard
-input, one a line, and without one ends at once (LOCKED_EXIT_STATUS); become a member of the consensus group (as the
-first, by asking to join, or from disk); serve the API on three doors; while this manager leads, run the leader's loops.
-SIGTERM hands leadership on, stops serving and closes the journal. A broken journal ends the process: pyswarmd starts it
-again.
+Startup: read the configuration; open the state; become a Raft member (by bootstrapping, by joining, or from disk);
+serve the API on three listeners; run the leader's loops while this manager leads. A locked manager reads unlock keys
+from standard input, one per line, and exits with LOCKED_EXIT_STATUS if none fits.
+
+SIGTERM transfers leadership, stops serving and closes the journal. A journal failure ends the process, and pyswarmd
+restarts it.
 """
 
 import argparse
@@ -42,17 +43,18 @@ log = logging.get_logger(__name__)
 
 
 SWITCH_SECONDS = 0.0005
-"""How long a thread that has something to say (the disk's, gRPC's) waits for the interpreter at most. Each write waits
-for the disk's thread; with Python's own 5 ms one of them was as long as ten writes."""
+"""The GIL switch interval: the longest that the disk and gRPC threads wait for the GIL. Every write waits for the disk
+thread; with Python's default of 5 ms, one such wait took as long as ten writes.
+"""
 
 
 def main() -> None:
     """Entry point of `pyswarm-manager`."""
     parser = argparse.ArgumentParser(description="the manager daemon; pyswarmd starts it on managers")
     parser.add_argument("--root", default=None, help="where state and sockets live (PYSWARM_ROOT, /)")
-    parser.add_argument("--unlock-keys-on-stdin", action="store_true", help="read unlock keys, one a line, until EOF")
+    parser.add_argument("--unlock-keys-on-stdin", action="store_true", help="read unlock keys, one per line, until EOF")
     arguments = parser.parse_args()
-    # gRPC must not be imported before its core's output is taken over.
+    # gRPC must not be imported before its core's log output is redirected.
     core_log.install()
     from pyswarm.manager.daemon import ManagerDaemon
 
@@ -63,7 +65,7 @@ def main() -> None:
         unlock_keys = _read_unlock_keys() if arguments.unlock_keys_on_stdin else []
         run(_until_told(ManagerDaemon(config, unlock_keys)))
     except Locked as error:
-        # A killed manager left it: nobody answers there, and `pyswarm` shall not wait for somebody to.
+        # Remove a stale socket left by a killed manager, so that `pyswarm` does not wait on it.
         paths.manager_socket.unlink(missing_ok=True)
         print(f"pyswarm-manager: {error}", file=sys.stderr)
         sys.exit(LOCKED_EXIT_STATUS)
@@ -76,11 +78,11 @@ def _read_unlock_keys() -> list[bytes]:
 
 
 def run(work: Coroutine[Any, Any, None]) -> None:
-    """Run `work` as a manager runs: on its kind of loop, with the interpreter told what a manager needs.
+    """Run `work` with a manager's event loop and interpreter settings.
 
-    uvloop's streams and TLS cost half of what asyncio's do, and every write crosses four of them.
+    uvloop's streams and TLS cost half as much as asyncio's, and every write crosses four of them.
 
-    A thread that dies of an exception ends the process: whoever waits for it would wait for ever.
+    An uncaught exception in any thread ends the process, because callers waiting for that thread would hang.
     """
     faulthandler.enable()
     threading.excepthook = _end_process
@@ -92,7 +94,7 @@ def run(work: Coroutine[Any, Any, None]) -> None:
 
 
 def _end_process(died: threading.ExceptHookArgs) -> None:
-    """End at once, without tidying up, which might wait for the thread: the supervisor starts the manager again."""
+    """Exit immediately and let the supervisor restart the manager. Cleanup is skipped: it might wait for the thread."""
     threading.__excepthook__(died)
     name = died.thread.name if died.thread is not None else "?"
     log.error("a thread of the manager has died", thread=name, error=repr(died.exc_value))

@@ -1,17 +1,14 @@
-"""Where a manager's objects lie, and how many of them are freed without holding up the event loop.
+"""Manager memory tuning: huge pages for Python objects, and incremental freeing off the event loop.
 
-They lie in huge pages, because what costs a large store most is finding things in memory.
+Memory access is the main cost of a large store. A task and its index entries are about thirty objects scattered over
+hundreds of megabytes. With 4 KiB pages most accesses miss the TLB, which costs two page walks in a virtual machine.
+With 2 MiB pages, placing tasks on a thousand nodes takes a tenth less CPU. A small store uses 2 MiB more.
 
-A task and all that leads to it are some thirty objects that lie anywhere in hundreds of megabytes. With pages of 4 KiB
-the processor mostly has to look up where each of them is, in a virtual machine twice over; with pages of 2 MiB it
-knows: to place tasks on a thousand nodes takes a tenth less of a processor. Who remembers little takes 2 MiB more.
+Most kernels provide huge pages only on request (`transparent_hugepage/enabled` is `madvise`), so Python's arenas must
+come from a range marked with madvise. Without the C extension (no compiler at build time), small pages are used.
 
-Kernels mostly give huge pages only to who asks for them (`transparent_hugepage/enabled` is `madvise`), so Python's
-arenas have to come from where that was asked for. Without the C extension (there was no compiler) they lie in small
-pages.
-
-Python frees what hangs together in one go, and no other thread runs meanwhile: 25 ms for a view of 150,000 tasks that
-have changed since. So who lets go of much does it in a thread, part by part.
+Python frees a whole object graph at once while holding the GIL: 25 ms for a snapshot of 150,000 tasks that have since
+changed. Large structures are therefore freed in a thread, one part at a time.
 """
 
 from typing import Any
@@ -25,11 +22,11 @@ else:
 
 
 def use_huge_pages() -> bool:
-    """Have all that this process remembers from now on lie in huge pages; return whether the kernel knows any."""
+    """Allocate all future objects in huge pages. Return whether the kernel supports them."""
     return IS_NATIVE and _huge_pages.use_huge_pages()
 
 
 def free(parts: list[Any]) -> None:
-    """Empty `parts` one by one, so that other threads get their turn between them. For a thread beside the loop."""
+    """Empty `parts` one item at a time, so that other threads can run in between. Call it from a worker thread."""
     while parts:
         parts.pop()

@@ -1,4 +1,4 @@
-"""`python -m pyswarm.manager.recover`, as a pyswarmd of the first release calls it: see `member/recover.py`."""
+"""Compatibility entry point, started by the first release's pyswarmd. See `member/recover.py`."""
 
 from pyswarm.manager.member.recover import main as main
 

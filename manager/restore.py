@@ -1,4 +1,4 @@
-"""`python -m pyswarm.manager.restore`, as a pyswarmd of the first release calls it: see `member/restore.py`."""
+"""Compatibility entry point, started by the first release's pyswarmd. See `member/restore.py`."""
 
 from pyswarm.manager.member.restore import main as main
 

@@ -1,5 +1,5 @@
-"""Images that are made on this node: from a Dockerfile, a container or a tar.
+"""Image builder: creates images on this node from a Dockerfile, a container or a tar archive.
 
-`plan` decides what a build is to do, `files` brings and copies files, `build` carries the steps out. The daemon knows
-only `door`, which imports the rest when it is first used. Layers and names are kept by `image`.
+`plan` decides what a build does, `files` fetches and copies files, and `build` executes the steps. The daemon imports
+only `servicer`, which imports the rest on first use. Layers and names are stored by `image`.
 """

@@ -1,4 +1,4 @@
-"""A socket that leads to an ssh agent of the caller's, for as long as a step needs it."""
+"""SSH agent forwarding: a socket that leads to the client's SSH agent while a build step runs."""
 
 import asyncio
 import os
@@ -34,7 +34,7 @@ async def forwarded_agent(
         listener.setblocking(False)
         try:
             async with asyncio.TaskGroup() as tasks:
-                # Who comes when all are busy waits in the backlog.
+                # When all workers are busy, new connections wait in the listen backlog.
                 serving = [
                     tasks.create_task(_serve(listener, talk, agent, turn)) for turn in [asyncio.Lock()] * _AT_ONCE
                 ]
@@ -53,7 +53,7 @@ async def _serve(listener: socket.socket, talk: Conversation, agent: str, turn: 
             with connection:
                 await in_own_task(partial(_forward, connection, talk, agent), name="ssh-agent")
         except* (OSError, SwarmError) as failures:
-            log.info("a connection to an ssh agent has broken", agent=agent, error=failures.exceptions[0])
+            log.info("forwarded ssh agent connection failed", agent=agent, error=failures.exceptions[0])
 
 
 async def _forward(connection: socket.socket, talk: Conversation, agent: str) -> None:
@@ -68,13 +68,13 @@ async def _send(connection: socket.socket, question: Question) -> None:
         while data := await asyncio.get_running_loop().sock_recv(connection, _PIECE_BYTES):
             await question.ask(ssh_data=data)
     except ConnectionResetError:
-        log.info("a step has hung up on an ssh agent")
+        log.info("build step closed its ssh agent connection")
     await question.ask(ssh_data=b"")
 
 
 async def _receive(connection: socket.socket, question: Question) -> None:
     while True:
-        answer = await question.answer(None)  # it may be silent for as long as the step runs
+        answer = await question.answer(None)  # the agent may be idle for as long as the step runs
         await asyncio.get_running_loop().sock_sendall(connection, answer.data)
         if answer.is_last or answer.missing:
             return

@@ -1,4 +1,4 @@
-"""The images that a build stands on: taken from this node, or pulled, and held until it ends."""
+"""Base images of a build: resolved locally or pulled, and protected from garbage collection until the build ends."""
 
 import asyncio
 from collections.abc import Mapping
@@ -18,7 +18,7 @@ from pyswarm.proto.v1 import runtime_pb2
 
 
 class Bases:
-    """`pulls`: the registry is asked also for what is here."""
+    """With `pulls`, the registry is contacted even for images that are present locally."""
 
     def __init__(self, store: ImageStore, talk: Conversation, hold: Hold, *, pulls: bool) -> None:
         self._store = store

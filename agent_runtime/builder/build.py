@@ -1,4 +1,4 @@
-"""One build from its request to its image: plan it, let its stages run side by side, and name the result."""
+"""Run one build from request to image: plan it, run its stages concurrently, and tag the result."""
 
 import asyncio
 import errno
@@ -108,7 +108,7 @@ class _Stages:
         self._total = sum(bool(step.written) for stage in self._stages.values() for step in stage.steps)
 
     async def run(self, hold: Hold, turns: KeyedLocks) -> Made:
-        """Return the target. The first step that fails ends all others."""
+        """Return the result of the target stage. The first step that fails cancels all others."""
         doer = Doer(self._tools, hold, turns)
         try:
             async with asyncio.TaskGroup() as tasks:
@@ -160,7 +160,7 @@ class _Stages:
 
 @contextmanager
 def _placed(step: Step, told: Told | None = None) -> Iterator[None]:
-    """Raise what goes wrong with the place of its step."""
+    """Re-raise errors with the step's location in the Dockerfile."""
     try:
         yield
     except (SwarmError, OSError) as error:
@@ -176,4 +176,6 @@ def _placed(step: Step, told: Told | None = None) -> Iterator[None]:
 def _of_the_disk(error: OSError) -> SwarmError:
     if error.errno in (errno.ENOSPC, errno.EDQUOT):
         return disk_error(error, "the step's files")
-    return FailedPrecondition(f"the step's files cannot be read or written: {error}", remedy="Look at its paths.")
+    return FailedPrecondition(
+        f"the step's files cannot be read or written: {error}", remedy="Check the paths in the step."
+    )

@@ -1,4 +1,4 @@
-"""The build cache as a whole: list it, prune it, and keep it within its bounds. `plan/collection.py` says what goes."""
+"""Build cache: listing, pruning and garbage collection. `plan/collection.py` decides what is removed."""
 
 import asyncio
 import os
@@ -18,7 +18,7 @@ from pyswarm.proto.clock import Clock
 from pyswarm.proto.v1 import build_pb2 as pb
 
 _COLLECTION_SECONDS = 600.0
-"""Between two looks at the whole of it."""
+"""Minimum interval between two garbage collections."""
 
 
 class Cache:
@@ -46,7 +46,7 @@ class Cache:
         return _message(await self._remove(lambda records: pruned(records, may_go, request.keep_bytes)))
 
     async def collect(self) -> None:
-        """Remove what is beyond the bounds, unless that was done a moment ago."""
+        """Remove what exceeds the cache's limits, unless a collection ran recently."""
         if self._collected_at is None or self._clock.monotonic() - self._collected_at >= _COLLECTION_SECONDS:
             self._collected_at = self._clock.monotonic()
             disk = os.statvfs(self._folders.scratches)
@@ -66,12 +66,12 @@ class Cache:
             for record in going:
                 for key in keys.get(record.id, ()):
                     self._making.holds.remove(key)
-            # Also the layers of builds that were cut short, and of steps that were done anew.
+            # This also collects the layers of interrupted builds and of steps that were run again.
             await self._making.collect()
         return going
 
     async def _records(self) -> tuple[list[Record], dict[str, list[str]]]:
-        """Return all there is, and the keys of the steps by their records' ids; under "" those that are of no use."""
+        """Return all records, and the steps' cache keys by record id. Unusable keys are listed under the empty id."""
         known = self._making.known
         shared = {chain for digest in known.references.digests() for chain in known.facts(digest).chains}
         async with self._making.uncollected():
@@ -98,7 +98,7 @@ class Cache:
                 steps[name] = Record(
                     name, STEP, held.description, size, held.created_at, used_at, parent, is_shared=chains[-1] in shared
                 )
-        # The layers of a base whose image is gone count for the first step that keeps them.
+        # Layers of a base image that has been removed are charged to the first step that retains them.
         counted = set(shared)
         for name, stack in sorted(stacks.items(), key=lambda each: len(each[1])):
             lower = [layer for layer in stack[:-1] if layer[0] not in counted and _id(layer[0]) not in steps]

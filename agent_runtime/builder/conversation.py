@@ -1,4 +1,4 @@
-"""What a build tells its caller and asks of it, over one stream. Whoever has much to say waits for who listens."""
+"""Build session: progress output and requests to the client, over one bidirectional stream with backpressure."""
 
 import asyncio
 from collections.abc import AsyncIterator
@@ -11,12 +11,12 @@ from pyswarm.proto.errors import FailedPrecondition, SwarmError, Unavailable
 from pyswarm.proto.v1 import build_pb2 as pb
 
 ANSWER_SECONDS = 600.0
-"""A caller may have to look at a great many files first, or wait for a passphrase."""
+"""The client may first have to scan many files, or wait for a passphrase."""
 _WAITING_OUTPUTS, _WAITING_ANSWERS = 64, 4
 
 
 class StepFailed(FailedPrecondition):
-    """A RUN has ended with another status than 0."""
+    """A RUN command exited with a non-zero status."""
 
     exit_code = 0
 
@@ -26,7 +26,7 @@ class Conversation:
         self.outputs: asyncio.Queue[pb.BuildOutput | Exception] = asyncio.Queue(_WAITING_OUTPUTS)
         self.clock = clock
         self.is_over = False
-        """The caller has gone."""
+        """The client has disconnected."""
         self._open: dict[int, asyncio.Queue[pb.BuildAnswer]] = {}
         self._questions = count(1)
         self._steps = count(1)
@@ -36,7 +36,7 @@ class Conversation:
             await self.outputs.put(pb.BuildOutput(**output))
 
     async def hear(self, answer: pb.BuildAnswer) -> None:
-        """One that nobody waits for any more is dropped."""
+        """Pass an answer to the request that waits for it. Answers to closed requests are dropped."""
         if answer.number in self._open:
             await self._open[answer.number].put(answer)
 
@@ -59,7 +59,7 @@ class Conversation:
 
     @asynccontextmanager
     async def step(self, name: str, **about: Any) -> AsyncIterator["Told"]:
-        """Tell of a step's beginning, and of how it has ended."""
+        """Report the start of a step and its outcome."""
         told = Told(self, next(self._steps))
         await told.tell(kind=pb.BuildNews.BEGUN, name=name, **about)
         try:
@@ -81,19 +81,19 @@ class Question:
         await self._talk.say(question=pb.BuildQuestion(number=self._number, **question))
 
     async def answer(self, seconds: float | None = ANSWER_SECONDS) -> pb.BuildAnswer:
-        """Raises FailedPrecondition when the caller cannot answer, Unavailable when it does not."""
+        """Raises FailedPrecondition if the client reports an error, and Unavailable if it does not answer in time."""
         try:
             async with asyncio.timeout(seconds):
                 answer = await self._answers.get()
         except TimeoutError:
-            raise Unavailable("whoever has begun the build does not answer", remedy="Build again.") from None
+            raise Unavailable("the client that started the build does not answer", remedy="Build again.") from None
         if answer.error:
             message, _, remedy = answer.error.partition("\n")
             raise FailedPrecondition(message, remedy=remedy)
         return answer
 
     async def answers(self) -> AsyncIterator[pb.BuildAnswer]:
-        """Yield them up to the last."""
+        """Yield answers up to and including the last one."""
         is_last = False
         while not is_last:
             answer = await self.answer()
@@ -102,7 +102,9 @@ class Question:
 
 
 class Told:
-    """A step under way. `made` is the chain id of its result; `failure` is what went wrong, without where."""
+    """Progress reporter of a running step. `chain_id` identifies its result; `failure` is the error without its
+    location.
+    """
 
     def __init__(self, talk: Conversation, number: int) -> None:
         self._talk = talk
@@ -118,6 +120,6 @@ class Told:
         await self._talk.say(news=self._news(**news))
 
     def status(self, text: str) -> None:
-        """It is dropped when the caller is slow."""
+        """Send a status line. It is dropped if the client is slow."""
         with suppress(asyncio.QueueFull):
             self._talk.outputs.put_nowait(pb.BuildOutput(news=self._news(kind=pb.BuildNews.STATUS, text=text)))

@@ -1,4 +1,4 @@
-"""COPY, ADD and WORKDIR: find what they read, and write it into a new upper directory."""
+"""COPY, ADD and WORKDIR: resolve their sources and write them into a new upper directory."""
 
 import os
 from collections.abc import Iterator, Sequence
@@ -21,7 +21,7 @@ from pyswarm.proto.errors import InvalidArgument
 
 
 class Read(NamedTuple):
-    """What a source has come to: a pattern in a tree."""
+    """A resolved source: a pattern in a file tree."""
 
     tree: Tree
     pattern: str
@@ -68,7 +68,9 @@ def contents_of(reads: Sequence[Read], step: Copy, scratch: Path) -> list[str]:
 
 @contextmanager
 def _root(layers: Sequence[str], scratch: Path, upper: Path) -> Iterator[int]:
-    """Yield where to write; without layers that is the upper itself, which then cannot hide anything."""
+    """Yield the root to write to. Without lower layers it is the upper directory itself, which then has no
+    whiteouts.
+    """
     if not layers:
         upper.mkdir()
         upper.chmod(0o755)
@@ -106,7 +108,7 @@ def _path(file: Chosen) -> str:
 
 def _is_archive(file: Chosen) -> bool:
     if not file.items[0].found.st_size or os.path.islink(_path(file)):
-        return False  # nor is a FIFO or a device ever opened
+        return False  # this also ensures that a FIFO or a device is never opened
     with open(_path(file), "rb") as reading:
         return is_archive(reading)
 

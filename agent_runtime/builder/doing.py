@@ -1,4 +1,6 @@
-"""One step that makes a layer: found in the cache, or done. Two equal steps under way are one, also of two builds."""
+"""Execute a step that creates a layer, or take it from the cache. Identical concurrent steps run once, even across
+builds.
+"""
 
 from collections.abc import Callable, Sequence
 from functools import partial
@@ -22,7 +24,7 @@ _DESCRIPTION_CHARACTERS = 500
 
 
 class Doer:
-    """Of one build; `turns` are the daemon's."""
+    """Belongs to one build; `step_locks` are shared by the whole daemon."""
 
     def __init__(self, tools: Tools, hold: Hold, turns: KeyedLocks) -> None:
         self._tools = tools
@@ -32,14 +34,14 @@ class Doer:
         self._layering = Layering(tools.making, hold, tools.plan.epoch)
         self._runner = Runner(tools)
         self._done: set[str] = set()
-        """The keys of what this build has made itself: they count even when the cache does not."""
+        """Keys of the steps that this build has executed itself. They are reused even when the cache is disabled."""
 
     async def do(self, action: Action, below: Stack, told: Told, *, description: str, is_cached: bool) -> Held:
-        """Return the layers after a step, and when it was done."""
+        """Return the layers after a step, and when the step was executed."""
         is_linked = isinstance(action, Copy) and action.is_linked
         trees, contents, write = await self._work(action, () if is_linked else below, told)
         keyed = partial(key_of, action, "".join(chain_ids(below)[-1:]), epoch=self._tools.plan.epoch)
-        # Stages that are as they were need not be read to know that what is taken from them is.
+        # If the source stages are unchanged, so are the files copied from them, and those need not be read.
         identities = [tree.identity for tree in trees]
         quick = [keyed(identities)] if trees and all(identities) else []
         held = await self._found(quick[0], is_cached) if quick else None
@@ -64,7 +66,9 @@ class Doer:
     async def _work(
         self, action: Action, below: Stack, told: Told
     ) -> tuple[Sequence[Tree], Callable[[], list[str]], Write]:
-        """Return what a step reads, what gives the digests of that, and what writes its files."""
+        """Return the trees that a step reads, a function that digests its inputs, and a function that
+        writes its files.
+        """
         scratch = self._tools.scratch
         layers = self._tools.making.directories(below) if below else []
         if isinstance(action, Run):

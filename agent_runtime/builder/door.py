@@ -1,6 +1,6 @@
-"""The Builder service as the daemon knows it: the rest is imported at the first call, since most nodes never build.
+"""gRPC servicer of the Builder service. It imports the builder on the first call, since most nodes never build.
 
-What a killed daemon has left of builds and commits is cleared away here, without any of that.
+It also cleans up after builds and commits that a killed daemon left behind, without importing the builder.
 """
 
 import asyncio
@@ -25,13 +25,13 @@ if TYPE_CHECKING:
 log = get_logger(__name__)
 
 BUILD_LABEL = "pyswarm.build"
-"""Of the container of a RUN."""
+"""Label of the container that runs a RUN step."""
 PAUSED = "paused-"
-"""Before the id of a container that a commit has paused, as the name of a file in the scratch directory."""
+"""Prefix of the marker file in the scratch directory that names a container which a commit has paused."""
 
 
 class BuilderService(build_pb2_grpc.BuilderServicer):
-    """`tasks` owns builds under way."""
+    """`tasks` is the parent of running builds."""
 
     def __init__(self, directory: Path, parts: Parts, adjustments: Adjustments, tasks: asyncio.TaskGroup) -> None:
         self._directory = directory
@@ -53,7 +53,7 @@ class BuilderService(build_pb2_grpc.BuilderServicer):
             for folder in filter(Path.is_dir, scratches):
                 await to_its_end(partial(remove_tree, str(folder)), takes_long=True)
         except (SwarmError, OSError) as error:
-            log.error("cannot clear away what builds have left", error=error)
+            log.error("failed to clean up after interrupted builds", error=error)
 
     @cached_property
     def _serving(self) -> "Serving":
@@ -62,7 +62,7 @@ class BuilderService(build_pb2_grpc.BuilderServicer):
         return Serving(self._directory, self._parts, self._adjustments, self._tasks)
 
     async def close(self) -> None:
-        """End builds under way, while their containers can still be removed."""
+        """Stop running builds while their containers can still be removed."""
         self._clearing.cancel()
         if "_serving" in vars(self):
             await self._serving.close()

@@ -1,8 +1,8 @@
-"""Directories of the builder: those that are kept from build to build, and those of a moment.
+"""The builder's directories: cache directories that persist between builds, and temporary ones.
 
-build/kept/ID/about     what it is for; its time is that of the last use
-              …         contexts, checkouts, downloads and what cache mounts hold
-build/scratch/          emptied by who has made it, or by the next daemon
+build/kept/ID/about     metadata; its modification time is the time of last use
+              …         contexts, checkouts, downloads and the contents of cache mounts
+build/scratch/          cleaned by the creator of each entry, or by the next daemon
 """
 
 import errno
@@ -54,8 +54,9 @@ class Folders:
 
     @asynccontextmanager
     async def taken(self, kind: str, key: str, description: str, *, sharing: str = "shared") -> AsyncIterator[Path]:
-        """Yield the directory of a key. While somebody has it, the next one waits if it is `locked`, and gets another
-        if it is `private`."""
+        """Yield the cache directory for a key. While it is in use, the next caller waits if `sharing` is `locked`, and
+        gets another directory if it is `private`.
+        """
         ids = (hashlib.sha256(f"{kind} {number} {key}".encode()).hexdigest()[:ID_LENGTH] for number in count())
         name = next(each for each in ids if sharing != "private" or not self.in_use[each])
         folder = self._kept / name
@@ -63,7 +64,7 @@ class Folders:
         try:
             async with nullcontext() if sharing == "shared" else self._locks[name]:
                 about = folder / "about"
-                if not about.exists() or not about.stat().st_size:  # its maker may have been killed
+                if not about.exists() or not about.stat().st_size:  # its creator may have been killed
                     folder.mkdir(mode=0o700, exist_ok=True)
                     about.write_bytes(msgspec.json.encode(_About(kind, description, self._clock.now())))
                 os.utime(about)
@@ -72,22 +73,22 @@ class Folders:
             self.in_use -= Counter([name])
 
     def records(self) -> Iterator[Record]:
-        """Blocks: every file is looked at."""
+        """Blocks: it stats every file."""
         for folder in sorted(self._kept.iterdir()):
             try:
                 about = msgspec.json.decode((folder / "about").read_bytes(), type=_About)
                 used_at = (folder / "about").stat().st_mtime
             except (FileNotFoundError, msgspec.DecodeError):
-                about, used_at = _About(), 0.0  # its maker was killed
+                about, used_at = _About(), 0.0  # its creator was killed
             yield Record(folder.name, about.kind, about.description, tree_bytes(str(folder)), about.created_at, used_at)
 
     def discard(self, name: str, scratch: Path) -> None:
-        """Take a directory away at once; its files go with the scratch directory."""
+        """Remove a cache directory atomically. Its files are deleted with the scratch directory."""
         (self._kept / name).rename(scratch / name)
 
 
 def fill(kept: Path, files: Path) -> None:
-    """Make a whole directory the `files` of one that is kept, unless somebody else was first. Blocks."""
+    """Install a complete directory as the `files` of a cache directory, unless another build did so first. Blocks."""
     descriptor = os.open(files, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
         if os.listdir(descriptor):

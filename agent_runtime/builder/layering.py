@@ -1,6 +1,6 @@
-"""From a directory or a tar to a layer of the store, and from layers to one tar.
+"""Turn a directory or a tar archive into a stored layer, and flatten layers into one tar archive.
 
-A layer is held before it has its name, so that nobody collects it.
+A layer is held before it gets its final name, so that garbage collection cannot remove it.
 """
 
 from collections.abc import AsyncGenerator, Awaitable, Callable, Collection, Iterator, Sequence
@@ -19,11 +19,11 @@ from pyswarm.agent_runtime.image.upper import changes
 from pyswarm.agent_runtime.threads import to_its_end
 
 Write = Callable[[Path], Awaitable[Collection[str] | None]]
-"""Makes an upper directory at a path. If a container has written it, returns where that had mounts."""
+"""Creates an upper directory at a path. If a container wrote it, returns that container's mount points."""
 
 
 class Layering:
-    """`latest`: no file of a new layer is younger."""
+    """Modification times in new layers are clamped to `latest`."""
 
     def __init__(self, making: Making, hold: Hold, latest: int | None = None) -> None:
         self._making = making
@@ -31,7 +31,9 @@ class Layering:
         self._latest = latest
 
     async def written(self, below: Stack, write: Write) -> Stack:
-        """Return the layers with one more: the very directory that `write` has made. Raises OSError, SwarmError."""
+        """Return the stack plus one layer: the directory that `write` created, without copying. Raises OSError,
+        SwarmError.
+        """
         half = self._making.layers.begin()
         try:
             points = await write(half.directory)
@@ -41,7 +43,7 @@ class Layering:
                 return packed(upper, found, latest=self._latest, tidies=True)
 
             stack = (*below, await to_its_end(partial(half.pack, pieces), takes_long=True))
-            # A step that is done anew often makes the layer that it made before: nothing need reach the disk then.
+            # A step that runs again often produces the same layer as before, in which case nothing needs to be synced.
             if not (await self._hold(stack) and self._making.layers.recipes.has(stack[-1])):
                 await to_its_end(half.sync, takes_long=True)
                 await to_its_end(partial(half.settle, stack[-1], chain_ids(stack)[-1], ()))
@@ -50,7 +52,9 @@ class Layering:
             await to_its_end(half.erase, takes_long=True)
 
     async def moved(self, layer: Stack, below: Stack) -> Stack:
-        """Return the layers with one more, which stands on nothing so far and hides nothing: its files are shared."""
+        """Return `below` plus `layer`, which has no parent so far and no whiteouts. Its files are hard-linked, not
+        copied.
+        """
         stack = (*below, *layer)
         if await self._hold(stack):
             return stack
@@ -64,7 +68,9 @@ class Layering:
             await to_its_end(half.erase, takes_long=True)
 
     async def unpacked(self, below: Stack, archive: Path) -> Stack:
-        """Return the layers with one more, of a tar that may be compressed. Raises BadLayer, ResourceExhausted."""
+        """Return the stack plus one layer from a possibly compressed tar archive. Raises BadLayer,
+        ResourceExhausted.
+        """
         stack = (*below, await to_its_end(partial(diff_id_of, archive), takes_long=True))
         await self._hold(stack)
         *lower, chain = chain_ids(stack)
@@ -73,7 +79,7 @@ class Layering:
 
 
 async def flattened(layers: Sequence[str], scratch: Path) -> AsyncGenerator[bytes]:
-    """Yield one tar of all that layers show, the lowest first. Raises OSError, FailedPrecondition."""
+    """Yield a tar archive of the merged layers, given lowest first. Raises OSError, FailedPrecondition."""
 
     def archive() -> Iterator[bytes]:
         with opened(Tree(layers, is_overlay=True), scratch) as root:

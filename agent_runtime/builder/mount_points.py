@@ -1,4 +1,4 @@
-"""Where a container has had mounts: what was made there for them to sit on belongs into no layer."""
+"""A container's mount points. Files and directories created only to be mounted over must not end up in a layer."""
 
 from pathlib import Path
 
@@ -16,7 +16,7 @@ class _Spec(msgspec.Struct):
 
 
 def mount_points(container: Path) -> list[str]:
-    """Return them as its image's links have led; none if it never got so far."""
+    """Return the mount points, with the image's symlinks resolved; none if the container never got that far."""
     try:
         spec = msgspec.json.decode((container / SPEC_FILE).read_bytes(), type=_Spec)
     except (FileNotFoundError, msgspec.DecodeError):

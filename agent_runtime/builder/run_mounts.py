@@ -1,4 +1,4 @@
-"""What a RUN has besides its layers: binds, caches, tmpfs, secrets and ssh agents, for as long as it runs."""
+"""RUN --mount: the bind, cache, tmpfs, secret and ssh mounts of a step, for as long as it runs."""
 
 import os
 from collections.abc import Callable
@@ -31,8 +31,9 @@ _HARMLESS = n.MOUNT_ATTR_NOSUID | n.MOUNT_ATTR_NODEV
 
 
 class Furniture:
-    """`mounts` and `env` are for the container's config. `trees` make what those mounts show that have no path on this
-    machine, by their sources; `hidden_env` is written nowhere."""
+    """`mounts` and `env` go into the container's config. `trees` maps the source of each mount that has no host path to
+    a function that creates it. `hidden_env` is never written to disk.
+    """
 
     def __init__(self, tools: Tools, kept: AsyncExitStack) -> None:
         self._tools = tools
@@ -46,7 +47,7 @@ class Furniture:
 
     async def gather(self, step: Run) -> None:
         origins = {each.origin: await self._tools.tree(each.origin) for each in step.mounts if each.origin is not None}
-        # Caches in one order, or two steps would each wait for the one that the other has.
+        # Lock caches in a fixed order, or two steps could deadlock.
         for each in sorted(step.mounts, key=lambda each: _cache_name(each.mount) if each.mount.kind == "cache" else ""):
             await self._add(each, None if each.origin is None else origins[each.origin])
         if step.script:
@@ -125,7 +126,7 @@ class Furniture:
             self._lend(mount.target, partial(self._file, value, mount))
 
     def _file(self, data: bytes, mount: RunMount) -> int:
-        """Return a mount of one file that is in memory."""
+        """Return a mount of a single in-memory file."""
         with closing_descriptor(_tmpfs(0)) as memory:
             with open(os.open("file", os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, dir_fd=memory), "wb") as file:
                 file.write(data)

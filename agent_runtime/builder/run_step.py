@@ -1,4 +1,4 @@
-"""RUN: a container as any other, of the layers so far. Its upper directory is taken when all of it has ended."""
+"""RUN: an ordinary container on the layers so far. Its upper directory is taken once all its processes have exited."""
 
 import asyncio
 import os
@@ -23,11 +23,14 @@ from pyswarm.proto.v1 import build_pb2 as pb
 from pyswarm.proto.v1 import runtime_pb2, types_pb2
 
 _COMMAND_CHARACTERS = 300
-_NOT_STARTED = "Are its program and its USER in the stage? A mount in a read-only one needs a place that is there."
+_NOT_STARTED = (
+    "Check that its program and its USER exist in the stage. A mount inside a read-only mount needs an existing "
+    "mount point."
+)
 
 
 async def binds_of(step: Run, tools: Tools) -> list[tuple[Tree, str]]:
-    """Return what its bind mounts show, and what its caches begin with: a path in a tree."""
+    """Return the tree and path behind each bind mount, and behind each cache mount's initial contents."""
     return [(await tools.tree(each.origin), each.mount.source) for each in step.mounts if each.origin is not None]
 
 
@@ -41,7 +44,7 @@ def shown_by(binds: Sequence[tuple[Tree, str]], scratch: Path) -> list[str]:
 
 
 class Runner:
-    """The RUNs of one build: as many at once as there are processors, all in one network."""
+    """Runs the RUN steps of one build: as many at once as there are CPUs, all on one network."""
 
     def __init__(self, tools: Tools) -> None:
         self._tools = tools
@@ -50,7 +53,9 @@ class Runner:
         self._lent: pb.BuildNetwork | None = None
 
     async def run(self, step: Run, below: Stack, told: Told, upper: Path) -> list[str]:
-        """Leave what it has written at `upper`; return where it had mounts. Raises StepFailed, SwarmError, OSError."""
+        """Run the step, move what it wrote to `upper`, and return its mount points. Raises StepFailed, SwarmError,
+        OSError.
+        """
         name, parts = f"build-{os.urandom(12).hex()}", self._tools.parts
         async with AsyncExitStack() as kept:
             furniture = Furniture(self._tools, kept)
@@ -64,7 +69,7 @@ class Runner:
             await parts.containers.create(name, config)
             if exit_code := await self._live(name, told):
                 raise _failed(step, exit_code, has_no_memory=parts.inventory.record(name).to_message().oom_killed)
-            # Not before the last of its processes is gone: a layer must never be written to.
+            # Wait until its last process is gone: a layer must never be written to.
             await parts.inventory.entry(name).cleaned.wait()
             (parts.state.path(name) / "upper").rename(upper)
             return mount_points(parts.state.path(name))
@@ -100,7 +105,7 @@ class Runner:
         return runtime_pb2.ContainerConfig(
             image=name,
             entrypoint=step.words,
-            # A name alone takes the variable away: BuildKit has none.
+            # A name without a value unsets the variable, which BuildKit does not set either.
             env=("HOSTNAME", *self._tools.plan.proxies, *furniture.env, *step.env),
             dir=step.directory,
             user=step.user,
@@ -110,7 +115,8 @@ class Runner:
             new_privileges=True,
             limits=request.limits,
             ulimits=request.ulimits,
-            # A log loses nothing however slow the caller is, but it is a file, and scripts do print their secrets.
+            # A log loses nothing however slow the client is, but it is a file on disk, and scripts do print their
+            # secrets.
             log_driver=types_pb2.LogDriver(name="none" if furniture.has_secrets else "json-file"),
             network_namespace=network.network_namespace,
             dns_servers=network.dns_servers,
@@ -120,7 +126,7 @@ class Runner:
 
 
 def _hosts(wanted: Sequence[str], network: pb.BuildNetwork) -> list[str]:
-    """A step that cannot reach its node has no name for it."""
+    """Resolve extra hosts. `host-gateway` entries are dropped if the step cannot reach its node."""
     node = "127.0.0.1" if network.network_namespace == HOST else network.machines_resolver
     named = (host.partition(":") for host in wanted)
     hosts = [(name, node if address == HOST_GATEWAY else address) for name, _, address in named]
@@ -132,7 +138,7 @@ def _failed(step: Run, exit_code: int, *, has_no_memory: bool) -> StepFailed:
     command = command if len(command) <= _COMMAND_CHARACTERS else f"{command[:_COMMAND_CHARACTERS]}…"
     error = StepFailed(
         f'process "{command}" did not complete successfully: exit code: {exit_code}',
-        remedy="It was killed for lack of memory." if has_no_memory else "What it has said stands above.",
+        remedy="It was killed for lack of memory." if has_no_memory else "See its output above.",
     )
     error.exit_code = exit_code
     return error

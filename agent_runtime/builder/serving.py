@@ -1,4 +1,4 @@
-"""The builder's calls: each build is a task of the daemon's, which ends when its caller goes away."""
+"""Implementation of the Builder RPCs. Each build is a task of the daemon, cancelled when its client disconnects."""
 
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Coroutine, Iterator
@@ -47,11 +47,11 @@ class Serving:
         return task
 
     async def close(self) -> None:
-        """Their callers are gone by now, so builds are clearing up."""
+        """Wait for running builds. Their clients have disconnected by now, so they are only cleaning up."""
         if self._under_way:
             await asyncio.wait(self._under_way, timeout=_GOODBYE_SECONDS)
         for task in self._under_way:
-            task.cancel()  # the next daemon clears away what it leaves
+            task.cancel()  # the next daemon cleans up what it leaves
 
     async def build(self, inputs: AsyncIterator[pb.BuildInput]) -> AsyncGenerator[pb.BuildOutput]:
         first = await anext(inputs, pb.BuildInput())
@@ -87,7 +87,7 @@ class Serving:
         try:
             await self.cache.collect()
         except (SwarmError, OSError) as error:
-            log.error("cannot keep the build cache within its bounds", error=error)
+            log.error("build cache garbage collection failed", error=error)
 
     async def changes(self, container_id: str) -> pb.FileChanges:
         with _of_the_disk("the list of changes", self._directory):
@@ -114,7 +114,7 @@ async def _listen(inputs: AsyncIterator[pb.BuildInput], talk: Conversation) -> N
         async for message in inputs:
             await talk.hear(message.answer)
     except (SwarmError, grpc.RpcError, OSError) as error:
-        log.info("the answers to a build ended early", error=error)
+        log.info("the build client's input stream ended early", error=error)
 
 
 @contextmanager

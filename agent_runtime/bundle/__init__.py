@@ -1,1 +1,1 @@
-"""From image config and container config to an OCI `config.json`, validated (pure)."""
+"""Build and validate OCI runtime specs (`config.json`), and compile them into start programs. Pure."""

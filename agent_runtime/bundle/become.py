@@ -1,14 +1,14 @@
-"""The end of every program, a container's and an exec's: from the kernel's rights to those of the user. Pure.
+"""The last steps of every start program, for containers and execs: drop privileges and execute. Pure.
 
-Limits, then rights, then the working directory, then every descriptor but the standard streams is closed, then the
-filter, then execve. Closed, not marked to be closed by execve: a path such as /proc/self/fd/7/bin/sh is looked up
-while they are still open, and ours lead to the machine (CVE-2024-21626). `compile.py` and `compile_exec.py` write
-what comes before.
+The order is: rlimits, privileges, working directory, closing all descriptors but the standard streams, seccomp filter,
+execve. Descriptors are closed rather than marked close-on-exec: a path such as /proc/self/fd/7/bin/sh is resolved while
+they are still open, and ours lead to the host (CVE-2024-21626). `compile.py` and `compile_exec.py` write the earlier
+steps.
 
-The filter is the last thing before execve, so that it only has to allow what the program itself needs. Without
-`no_new_privs` the kernel takes one from nobody but who has CAP_SYS_ADMIN. That one is kept until then, and execve takes
-it away: what a program may do follows from its user, its bounding, inheritable and ambient capabilities alone. Where a
-child waits for its start behind its filter (`_waits_filtered`), the calls in between have to be allowed as well.
+The filter comes right before execve, so it only has to allow what the program itself needs. Without `no_new_privs`,
+installing a filter requires CAP_SYS_ADMIN. That capability is retained until then, and execve drops it: the program's
+capabilities follow only from its user and its bounding, inheritable and ambient sets. If a child waits for its start
+with the filter installed (`_waits_filtered`), the filter must also allow the calls in between.
 """
 
 import errno
@@ -23,7 +23,7 @@ from pyswarm.agent_runtime.kernel import numbers as n
 from pyswarm.agent_runtime.kernel.program import GATE_SLOT, READY, REPORT_SLOT, Program, Slot, Writer
 
 _RESET_SIGNALS = (13, 25, 32, 33)
-"""Python ignores SIGPIPE and SIGXFSZ, posix_spawn the two that threads use: execve would keep that."""
+"""Python ignores SIGPIPE and SIGXFSZ, and posix_spawn the two signals that threads use; execve would preserve that."""
 _SIG_SETMASK = 2
 _MISSING = (errno.ENOENT, errno.ENOTDIR, errno.EACCES)
 
@@ -37,31 +37,34 @@ def reset_signals(w: Writer) -> None:
 
 
 def block_signals(w: Writer) -> None:
-    """Have signals wait for a program that asks for them, also those that the kernel keeps from a pid 1."""
+    """Block all signals, so that they stay pending for the program, including those the kernel discards for a PID 1."""
     w.call("rt_sigprocmask", _SIG_SETMASK, w.block(b"\xff" * 8), 0, 8, label="block signals")
 
 
 @dataclass(frozen=True)
 class Hold:
-    """Where a child meets its parent. One that has `go` stops before it executes anything: it tells `ready` that it
-    has come that far, and goes on when a byte comes through `go`."""
+    """Synchronization between a child and its parent. With `go`, the child pauses before it executes anything: it
+    writes to `ready`, and continues when a byte arrives on `go`.
+    """
 
     ready: Slot
     go: Slot | None
 
     @property
     def is_under_its_parent(self) -> bool:
-        """Whether the one who lets it go has cloned it, and it is to end with that one."""
+        """Whether the process that releases the child is the one that cloned it, so that the child must
+        exit with it.
+        """
         return self.go == GATE_SLOT
 
 
 AT_THE_GATE = Hold(REPORT_SLOT, GATE_SLOT)
-"""Stop at the gate once more. That there is no program is told by execve then, as without a stop."""
+"""Pause at the gate a second time. A missing program is then reported by execve, as it is without a pause."""
 
 
 @dataclass(frozen=True)
 class Filter:
-    """A compiled seccomp filter, the flags to install it with, and whether somebody wants to be its listener."""
+    """A compiled seccomp filter, the flags to install it with, and whether a notification listener is requested."""
 
     code: bytes
     flags: int = 0
@@ -70,19 +73,19 @@ class Filter:
 
 NO_FILTER = Filter(b"")
 LISTENER = b"L"
-"""What a child says on its `ready` descriptor, besides READY."""
+"""The byte that a child writes to its `ready` descriptor to announce the seccomp listener."""
 FIND_LABEL = "find the program"
 WAIT_LABEL = "wait for the start"
 
 
 def leave_our_keys(w: Writer) -> None:
-    """Begin a keyring of one's own: the session's, inherited, may hold keys of the machine."""
+    """Join a new session keyring, because the inherited one may contain keys of the host."""
     without_keyrings = tuple((number, 0) for number in (errno.ENOSYS, errno.EPERM, errno.EDQUOT))
     w.call("keyctl", n.KEYCTL_JOIN_SESSION_KEYRING, 0, label="begin a session keyring", tolerated=without_keyrings)
 
 
 def take_profile(w: Writer, process: Process) -> None:
-    """Have execve put us under an AppArmor profile. While the machine's /proc is still what /proc shows."""
+    """Make execve switch to the AppArmor profile. Must run while /proc is still the host's."""
     if process.apparmor_profile in ("", "unconfined"):
         return
     w.field, file = "process.apparmorProfile", w.new_slot()
@@ -95,19 +98,19 @@ def take_profile(w: Writer, process: Process) -> None:
 def become(
     w: Writer, process: Process, *, cwd: Slot, seccomp: Filter, preserved: int = 0, hold: Hold | None = None
 ) -> None:
-    """Turn into `process`, whose standard streams are set up and whose root is entered.
+    """Execute `process`. The standard streams must be set up and the root entered already.
 
-    `preserved` descriptors after the standard streams stay open. Rlimits that only the machine's root may set must
-    have been set by the parent.
+    `preserved` descriptors after the standard streams stay open. Rlimits that only the host's root may set must have
+    been set by the parent.
     """
     if hold is not None and hold.go is not None and not hold.is_under_its_parent:
-        _find_program(w, process, cwd)  # opens a file: not when few may be open any more
+        _find_program(w, process, cwd)  # opens a file, so it must precede a low RLIMIT_NOFILE
     w.field = "process.rlimits"
     for limit in process.rlimits:
         block = w.block(struct.pack("=QQ", limit.soft, limit.hard))
         w.call("prlimit64", 0, n.RLIMIT_NUMBERS[limit.type], block, 0, label=f"set {limit.type}")
-    # An image may name a directory that is root's alone, and another user. But root of a user namespace may be kept out
-    # where that user is let in: then the second call decides, which finds nothing to enter otherwise.
+    # An image may combine a root-only working directory with another user, so try as root first. But root of a user
+    # namespace may be denied where that user is allowed: then the second fchdir decides. Otherwise it is a no-op.
     w.field, label = "process.cwd", f"enter the working directory {process.cwd}"
     w.call("fchdir", cwd, label=label, tolerated=((errno.EACCES, 1),))
     w.call("close", cwd, label=label)
@@ -116,7 +119,7 @@ def become(
     w.call("fchdir", cwd, label=label, tolerated=((errno.EBADF, 0),))
     w.field = "process.user.umask"
     w.call("umask", process.user.umask, label="set the umask")
-    # Only the pipe that tells of a failure stays, until execve, and what a container that waits needs for that.
+    # Only the pipe that reports failures stays open until execve, plus the pipes that a waiting container needs.
     w.field, first = "process", 3 + preserved
     w.call("dup3", REPORT_SLOT, first, os.O_CLOEXEC, label="keep the report pipe", save=REPORT_SLOT)
     kept = first + 1
@@ -134,7 +137,9 @@ def become(
 
 
 def _find_program(w: Writer, process: Process, cwd: Slot) -> None:
-    """Look for the program, so that `create` can tell that it is missing; whether it can be executed shows later."""
+    """Check that the program exists, so that `create` can report a missing one. Other execve errors show at
+    the start.
+    """
     w.field = "process.args"
     paths = [w.text(path) for path in _candidates(process)]
     missing = tuple((number, 0) for number in _MISSING)
@@ -142,8 +147,7 @@ def _find_program(w: Writer, process: Process, cwd: Slot) -> None:
         w.call("faccessat2", cwd, path, os.X_OK, 0, label=FIND_LABEL, skip=len(paths) - at, tolerated=missing)
     w.call("faccessat2", cwd, paths[0], os.X_OK, 0, label=FIND_LABEL)
     if "/" in process.args[0]:
-        # The right to enter a directory looks like the right to execute it. Opened like this, nothing ever succeeds: a
-        # directory fails with EISDIR.
+        # X_OK also succeeds for a directory. This open never succeeds, and fails with EISDIR for a directory.
         flags = os.O_WRONLY | os.O_DIRECTORY
         w.call("openat", cwd, paths[0], flags, 0, label=FIND_LABEL, tolerated=((errno.ENOTDIR, 0),))
 
@@ -161,19 +165,23 @@ def _wait(w: Writer, process: Process, seccomp: Filter, hold: Hold, go: Slot) ->
 
 
 def _waits_filtered(process: Process, seccomp: Filter, hold: Hold) -> bool:
-    """Whether the filter comes before the wait: where the filter is our own, which allows what is left to do, and as
-    `needed_behind_filter` has it."""
+    """Whether the filter is installed before the wait: if it is the daemon's filter, which allows the remaining calls,
+    or if `_needed_to_wait` requires it.
+    """
     return hold.is_under_its_parent or bool(_needed_to_wait(process, listener=seccomp.listener))
 
 
 def needed_behind_filter(process: Process, *, listener: bool) -> tuple[str, ...]:
-    """Return the calls that anybody's filter has to allow for a container to start, besides the program's own."""
+    """Return the system calls that any filter must allow for a container to start, besides those of its program."""
     return (*_needed_to_wait(process, listener=listener), "execve")
 
 
 def _needed_to_wait(process: Process, *, listener: bool) -> tuple[str, ...]:
-    """Nothing, usually: the filter comes after the wait. But a listener wants to hear of every call; and whoever may
-    trace others in the container could come to the right that a child keeps for its filter."""
+    """Return the calls needed to wait with the filter installed; normally none, as the filter comes after the wait.
+
+    It comes first if a listener must see every call, or if a process in the container could ptrace the child and so
+    gain the CAP_SYS_ADMIN that the child retains to install its filter.
+    """
     bounding = process.capabilities.bounding
     is_prey = not process.no_new_privileges and "CAP_SYS_PTRACE" in bounding and "CAP_SYS_ADMIN" not in bounding
     if not listener and not is_prey:
@@ -182,7 +190,7 @@ def _needed_to_wait(process: Process, *, listener: bool) -> tuple[str, ...]:
 
 
 def _give_up_rights(w: Writer, process: Process, *, for_filter: bool) -> None:
-    """`for_filter`: all but what it takes to install a filter, which execve takes away."""
+    """With `for_filter`, retain CAP_SYS_ADMIN to install a seccomp filter; execve drops it."""
     w.field = "process.capabilities"
     sets = process.capabilities
     bounding = frozenset(sets.bounding)
@@ -195,7 +203,7 @@ def _give_up_rights(w: Writer, process: Process, *, for_filter: bool) -> None:
         w.call("prctl", n.PR_SET_KEEPCAPS, 1, 0, 0, 0, label="keep capabilities")
     w.field = "process.user"
     groups = w.block(struct.pack(f"={len(user.additional_gids)}I", *user.additional_gids))
-    # EPERM: a user namespace of somebody who may not change groups; there are none to drop that it does not have.
+    # EPERM: setgroups is denied in this user namespace; the child then has no groups beyond those of its creator.
     denied = () if user.additional_gids else ((errno.EPERM, 0),)
     w.call("setgroups", len(user.additional_gids), groups, label="set additional groups", tolerated=denied)
     w.call("setresgid", user.gid, user.gid, user.gid, label="set the group")
@@ -219,7 +227,7 @@ def _set_capabilities(w: Writer, process: Process, *more: str) -> None:
 
 
 def _filter_calls(w: Writer, process: Process, seccomp: Filter, hold: Hold | None) -> None:
-    """`hold`: for a child that has something to wait for behind its filter, then without the right to install one."""
+    """Pass `hold` for a child that waits with the filter installed; it then drops CAP_SYS_ADMIN first."""
     if not seccomp.code:
         return
     w.field = "linux.seccomp"
@@ -272,8 +280,7 @@ class Steps:
 
 
 def explain_failure(program: Steps, name: str, index: int, number: int) -> tuple[str, int]:
-    """Return what to tell people about a failed start of the program `name`, and the exit code a shell would give
-    for it."""
+    """Return the error message for a failed start of the program `name`, and the exit code that a shell would give."""
     if index >= program.first + len(program.steps):
         return f'executable "{name}" not found in $PATH', 127
     call, label = program.steps[index - program.first]

@@ -1,7 +1,7 @@
-"""What a container shall be: its ContainerConfig and its image's config become an OCI runtime spec. Pure.
+"""Build a container's OCI runtime spec from its ContainerConfig and its image config. Pure.
 
-Says no to everything that could never work, before anything is made. The user is resolved later, when the rootfs can
-be read (`users.py`); descriptors, cgroups and mounts are made by `container/prepare.py`.
+Rejects configurations that could never work before anything is created. The user is resolved later, when the rootfs can
+be read (`users.py`); descriptors, cgroups and mounts are created by `container/prepare.py`.
 """
 
 import posixpath
@@ -46,9 +46,10 @@ _UNLIMITED = 2**64 - 1
 
 
 class HostFacts(msgspec.Struct, frozen=True):
-    """What this machine can give. `capabilities`: our own bounding set; `nofile_hard`: our own limit; `init_program`:
-    the path of the init for containers that ask for one, "" where it was not built; `containers`, `volumes`: where
-    those are kept; `oom_score_adj`: our own, which containers begin with."""
+    """What this host provides. `capabilities`: the daemon's bounding set; `nofile_hard`: the daemon's limit;
+    `init_program`: the path of the init for containers that request one, "" if it was not built; `containers`,
+    `volumes`: their directories; `oom_score_adj`: the daemon's, which containers inherit.
+    """
 
     capabilities: frozenset[str]
     nofile_hard: int
@@ -61,11 +62,11 @@ class HostFacts(msgspec.Struct, frozen=True):
     cgroup_names: tuple[str, ...] = ()
     """Names of the v1 cgroups that containers see."""
     all_cgroups: tuple[str, ...] = ()
-    """Those that privileged ones see."""
+    """Names of the v1 cgroups that privileged containers see."""
     root: str = "/"
-    """The node's, below which devices are described."""
+    """The node's root directory, below which devices are described."""
     hostname: Callable[[], str] = str
-    """Tells the machine's."""
+    """Returns the host's name."""
 
 
 def build(container_id: str, config: pb.ContainerConfig, image: Mapping[str, Any], host: HostFacts) -> Spec:
@@ -111,7 +112,7 @@ def build(container_id: str, config: pb.ContainerConfig, image: Mapping[str, Any
         from pyswarm.agent_runtime.bundle.confined import confined
 
         spec = confined(spec, config.confinement, host.capabilities, host.all_cgroups)
-    # The init is in /dev, where the machine's would hide it.
+    # The init is mounted in /dev, so mounting the host's /dev would hide it.
     may_have_dev = config.confinement.privileged and not config.init
     own = _mounts(container_id, mounts_of(config, image), host, may_have_dev=may_have_dev)
     spec = msgspec.structs.replace(spec, mounts=(*spec.mounts, *_init_mount(config, host), *own))
@@ -127,19 +128,19 @@ def _domainname(name: str) -> str:
 def _oom_score(adjustment: int, host: HostFacts) -> int | None:
     if not -1000 <= adjustment <= 1000:
         raise InvalidArgument(f"the OOM score is adjusted by {adjustment}", remedy="Give a number from -1000 to 1000.")
-    # The daemons' own protection, which their unit gives them, is not for containers.
+    # Containers must not inherit the OOM protection that the daemons get from their systemd unit.
     return adjustment if adjustment or host.oom_score_adj < 0 else None
 
 
 def words_of(config: pb.ContainerConfig, image: Mapping[str, Any]) -> tuple[str, ...]:
-    """Return the words to execute. An entrypoint of the container's own voids the image's command as well."""
+    """Return the argument vector. Overriding the entrypoint also discards the image's command."""
     if config.entrypoint or config.no_entrypoint:
         return (*config.entrypoint, *config.args)
     return (*(image.get("Entrypoint") or ()), *(config.args or image.get("Cmd") or ()))
 
 
 def command_line(config: pb.ContainerConfig, image: Mapping[str, Any]) -> tuple[str, ...]:
-    """Return the words to execute. Raises InvalidArgument when there are none, or ones that cannot be."""
+    """Return the argument vector. Raises InvalidArgument if it is empty or contains a NUL."""
     words = words_of(config, image)
     if not words or not words[0]:
         raise InvalidArgument(
@@ -200,7 +201,7 @@ def _rlimits(host: HostFacts) -> tuple[Rlimit, ...]:
 
 
 def _with_ulimits(spec: Spec, wanted: Sequence[types.Ulimit]) -> Spec:
-    """Return the spec with the limits that were asked for over our own. Raises InvalidArgument for an unknown one."""
+    """Return the spec with the requested ulimits overriding the defaults. Raises InvalidArgument for an unknown one."""
     limits = {limit.type: limit for limit in spec.process.rlimits}
     for limit in wanted:
         name = f"RLIMIT_{limit.name.upper()}"
@@ -212,7 +213,7 @@ def _with_ulimits(spec: Spec, wanted: Sequence[types.Ulimit]) -> Spec:
 
 
 def _sysctls(config: pb.ContainerConfig) -> dict[str, str]:
-    """Only what the container's own namespaces hold: any other setting is the machine's."""
+    """Allow only sysctls of the container's own namespaces; any other would change the host."""
     has_own_network = config.network_namespace != HOST
     for key, value in config.sysctls.items():
         if not is_namespaced_sysctl(key) or (key.startswith(("net.", "net/")) and not has_own_network):
@@ -232,7 +233,7 @@ def _default_mounts(host: HostFacts) -> tuple[Mount, ...]:
 
 
 def _init_mount(config: pb.ContainerConfig, host: HostFacts) -> tuple[Mount, ...]:
-    """Read-only, as everything of the machine's that a container can execute (CVE-2019-5736)."""
+    """Mount the init read-only, like every host file that a container can execute (CVE-2019-5736)."""
     options = ("bind", "ro", "nosuid", "nodev", "rprivate")
     return (Mount(defaults.INIT_POINT, "bind", host.init_program, options),) if config.init else ()
 
@@ -260,7 +261,9 @@ def _source(container_id: str, mount: types.Mount, host: HostFacts) -> str:
 
 
 def volume_directory(container_id: str, mount: types.Mount, host: HostFacts) -> str:
-    """Return where a volume's files are: one without a name is the container's own, and goes with it."""
+    """Return a volume's data directory. An anonymous volume is inside the container's directory and is
+    removed with it.
+    """
     if mount.source:
         check_volume_name(mount.source)
         return f"{host.volumes}/{mount.source}/{DATA}"

@@ -1,7 +1,7 @@
-"""What `linux.resources` means as cgroup files, v1 and v2, with the specification's conversions. Pure.
+"""Translate `linux.resources` to cgroup v1 and v2 files, with the OCI specification's conversions. Pure.
 
-0 or nothing means "not given", -1 "no limit". A setting that was asked for and has no file is an error, but for the
-few that kernels have dropped. Device rules in v2 are a program, see `kernel/device_filter.py`.
+0 or absent means "not given", -1 "no limit". A requested setting whose file is missing is an error, except for the few
+that kernels have dropped. In v2, device rules are an eBPF program: see `kernel/device_filter.py`.
 """
 
 import math
@@ -13,7 +13,7 @@ from pyswarm.agent_runtime.kernel.cgroup_limits import DEVICES_ALLOWED, Setting
 
 
 class InForce(NamedTuple):
-    """Limits of a cgroup that decide how others are written, as a new one has them; -1 is none."""
+    """A cgroup's current limits, which affect how others are written. Defaults are a new cgroup's; -1 is no limit."""
 
     memory: int = -1
     memory_and_swap: int = -1
@@ -24,11 +24,11 @@ class InForce(NamedTuple):
 AS_NEW = InForce()
 _SOFT_LIMIT, _KERNEL_LIMIT = "memory.soft_limit_in_bytes", "memory.kmem.limit_in_bytes"
 _UNLIMITED_FROM = 2**62
-"""v1 has no word for "no limit": it shows the largest number of pages, in bytes."""
+"""v1 has no "max" keyword: it shows the largest number of pages, in bytes."""
 
 
 def v1_files(resources: Resources, before: InForce = AS_NEW) -> list[Setting]:
-    """Return what to write, in an order in which no limit is exceeded by another at any moment."""
+    """Return the settings to write, ordered so that no limit exceeds a dependent one at any step."""
     return [
         *_v1_memory(resources.memory, before.memory_and_swap),
         *_v1_cpu(resources.cpu, before.cpu_period),
@@ -55,8 +55,9 @@ def v2_files(resources: Resources, before: InForce = AS_NEW) -> list[Setting]:
 
 
 def v1_ignored(memory: MemoryLimit, shown: Callable[[str], str]) -> list[str]:
-    """Return the members whose limit a kernel has taken without a word and does not keep, as newer ones do with some of
-    v1's. `shown` tells what a file of the cgroup holds now, "" where there is none."""
+    """Return the fields whose limit the kernel accepted but silently ignored, as newer kernels do with some v1 limits.
+    `read_file` returns the content of a cgroup file, or "" if it is missing.
+    """
     asked = (("reservation", memory.reservation, _SOFT_LIMIT), ("kernel", memory.kernel, _KERNEL_LIMIT))
     return [
         member
@@ -66,7 +67,7 @@ def v1_ignored(memory: MemoryLimit, shown: Callable[[str], str]) -> list[str]:
 
 
 def default_devices() -> list[Setting]:
-    """What every container may use, whatever the rules say: null, zero, terminals and the like."""
+    """Return the devices that every container may use regardless of its rules: null, zero, terminals and the like."""
     return [Setting("devices", "devices.allow", rule) for rule in DEVICES_ALLOWED]
 
 

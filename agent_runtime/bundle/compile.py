@@ -1,14 +1,14 @@
-"""Turn an OCI runtime spec into a start program: the system calls that make a container of a fresh clone. Pure.
+"""Compile an OCI runtime spec into a start program: the system calls that turn a fresh clone into a container. Pure.
 
-One compiler for the daemon's containers and for anybody's config.json. They differ in the descriptors that are handed
-over (`handover.py`) and in the ground that the child begins on (`ground.py`).
+The same compiler serves the daemon's containers and any config.json. They differ in the descriptors that are passed
+(`handover.py`) and in the mounts that the child starts with (`initial_mounts.py`).
 
-The order is what security rests on: join the cgroups before anything is spent; build the rootfs by descriptors only
-(a path is resolved by the kernel inside the rootfs, never through magic links); hide and protect the kernel's files
-when nothing more is mounted; leave the machine's file system; give up rights; filter; execute (`become.py`).
+Security depends on the order: join the cgroups before using any resources; build the rootfs through descriptors only
+(the kernel resolves paths inside the rootfs, never through magic links); apply masked and read-only paths after the
+last mount; leave the host's file system; drop privileges; install the seccomp filter; execute (`drop_privileges.py`).
 
-Every operation names the member of the config.json that it comes from. Where the specification wants it, the child
-stops: for the hooks when the rootfs is assembled, and before it executes anything until `start`.
+Every operation records the config.json field that it comes from. As the specification requires, the child pauses for
+the hooks once the rootfs is assembled, and before executing anything until `start`.
 """
 
 import errno
@@ -56,9 +56,9 @@ def compile_container(
     new_keyring: bool = True,
     preserved: int = 0,
 ) -> Program:
-    """Return the program for `spec`. `is_directory` names the handed over mounts that are directories.
+    """Return the program for `spec`. `is_directory` names the passed mounts that are directories.
 
-    `is_held`: stop before anything of the container is executed, at the gate; a child that is given `go` always does.
+    `is_held`: pause at the gate before anything of the container is executed. A child that is given `go` always pauses.
     """
     w = Writer()
     w.clone_flags = clone_flags(spec)
@@ -90,7 +90,7 @@ def compile_container(
     _scheduling(w, spec.process)
     _personality(w, spec)
     if spec.process.args[0] == defaults.INIT_POINT:
-        # Else one that comes before the init has blocked them is lost, and who stops the container waits in vain.
+        # Otherwise a signal that arrives before the init blocks them is lost, and a stop would wait in vain.
         block_signals(w)
     hold = Hold(given.slot("sync"), given.slot("go")) if "go" in given else AT_THE_GATE if is_held else None
     become(w, spec.process, cwd=cwd, seccomp=seccomp, preserved=preserved, hold=hold)
@@ -100,7 +100,7 @@ def compile_container(
 def _assemble_rootfs(
     w: Writer, spec: Spec, given: Handover, ground: Ground, is_directory: frozenset[str]
 ) -> tuple[RootfsWriter, Slot]:
-    """Write everything up to the hooks and what is hidden after them; return the slot of the working directory, too."""
+    """Write all steps up to the hooks and the masking after them. Also returns the slot of the working directory."""
     w.field = "root"
     w.call("umask", 0, label="clear the umask")
     rootfs = ground.attach(w, given.slot("rootfs"))
@@ -116,7 +116,7 @@ def _assemble_rootfs(
     own_dev = rootfs.dev
     for name, mount in mounts[kernels:]:
         mounting.write(name, mount)
-    rootfs.dev = rootfs.dev or own_dev  # below the machine's it still has a null to read from
+    rootfs.dev = rootfs.dev or own_dev  # the container's own /dev, under the host's, still has a null to read from
     if spec.process.terminal:
         if "stdout" in given:
             rootfs.show_console(given.slot("stdout"))
@@ -145,12 +145,12 @@ def _sysctls(w: Writer, rootfs: RootfsWriter, spec: Spec, given: Handover) -> No
     if not spec.linux.sysctl:
         return
     w.field = "linux.sysctl"
-    # By the descriptor of a procfs in which nothing else is mounted: what is at /proc might be something else.
+    # Use the descriptor of a procfs with nothing mounted in it: the path /proc might lead to something else.
     proc = rootfs.proc if "stdout" in given else None
     proc = proc or rootfs.unattached("proc", (), "look at /proc/sys")
     for key, value in spec.linux.sysctl.items():
         w.field, file = f"linux.sysctl.{key}", w.new_slot()
-        # What every container gets may be unknown to an old kernel; anything else must not be missing silently.
+        # An old kernel may lack one of the default sysctls; any other missing sysctl is an error.
         missing = ((errno.ENOENT, 1),) if defaults.SYSCTL.get(key) == value else ()
         path, flags = w.text(f"sys/{key.replace('.', '/')}"), os.O_WRONLY | os.O_CLOEXEC
         w.call("openat", proc, path, flags, 0, label=f"set {key}", save=file, tolerated=missing)
@@ -170,7 +170,7 @@ def _device_nodes(w: Writer, rootfs: RootfsWriter, spec: Spec, given: Handover) 
             parents[folder] = rootfs.directory(folder)
         mode = DEVICE_TYPES[device.type] | stat.S_IMODE(device.file_mode)
         number, is_roots = os.makedev(device.major, device.minor), not device.uid and not device.gid
-        # EEXIST: the image brings it; then the rules for devices, which go by numbers, decide what it may do.
+        # EEXIST: the image has this node. The device rules, which go by major and minor number, still restrict it.
         exists = ((errno.EEXIST, 0 if is_roots else 1),)
         path, label = w.text(name), f"make {device.path}"
         w.call("mknodat", parents[folder], path, mode, number, label=label, tolerated=exists)
@@ -185,7 +185,7 @@ def _device_nodes(w: Writer, rootfs: RootfsWriter, spec: Spec, given: Handover) 
 
 
 def _standard_streams(w: Writer, rootfs: RootfsWriter, given: Handover, process: Process) -> None:
-    """Set up those that a child of the daemon's is given; without an input, it reads an end at once."""
+    """Set up the streams that the daemon passes. Without stdin, the child reads from /dev/null."""
     w.field = "process"
     if process.terminal:
         stdin = given.slot("stdout")
@@ -202,7 +202,7 @@ def _standard_streams(w: Writer, rootfs: RootfsWriter, given: Handover, process:
 
 
 def _oom_score(w: Writer, rootfs: RootfsWriter, process: Process) -> None:
-    """Before rights are given up: less than one's parent's takes one. The command line does it from outside."""
+    """Must precede dropping privileges, as lowering the score needs a capability. The OCI CLI sets it from outside."""
     if process.oom_score_adj is None:
         return
     w.field, file, score = "process.oomScoreAdj", w.new_slot(), str(process.oom_score_adj)

@@ -1,9 +1,9 @@
-"""The start program of an exec: the system calls that bring another process into a running container. Pure.
+"""Compile the start program of an exec: the system calls that add a process to a running container. Pure.
 
-The child is born in the container's pid namespace and cgroup v2 (the spawner sees to that) and joins the rest by one
-setns on a pidfd, which no reuse of a pid can misdirect. Until execve it is not dumpable, so that nothing in the
-container can look into it (CVE-2019-5736). Its working directory is opened by the kernel inside the container's root,
-never through a magic link, so that no descriptor of ours can be a way out (CVE-2024-21626).
+The spawner clones the child into the container's PID namespace and v2 cgroup. The child joins the other namespaces with
+one setns on a pidfd, which is safe against PID reuse. It is not dumpable until execve, so nothing in the container can
+inspect it (CVE-2019-5736). The kernel resolves its working directory inside the container's root, never through a magic
+link, so none of our descriptors allows an escape (CVE-2024-21626).
 """
 
 import os
@@ -100,7 +100,7 @@ def compile_exec(process: Process, handover: ExecHandover, *, seccomp: bytes) ->
         w.call("write", Slot(index), w.text("0"), 1, label="join the cgroup")
     if process.oom_score_adj is not None:
         score, file, label = str(process.oom_score_adj), w.new_slot(), "adjust the OOM score"
-        path = w.text("/proc/self/oom_score_adj")  # ours: the container may have covered its own
+        path = w.text("/proc/self/oom_score_adj")  # the spawner's /proc: the container may have mounted over its own
         w.call("openat", n.AT_FDCWD, path, os.O_WRONLY | os.O_CLOEXEC, 0, label=label, save=file)
         w.call("write", file, w.text(score), len(score), label=label)
     take_profile(w, process)

@@ -1,6 +1,6 @@
-"""What a container's `Confinement` changes of the spec that every container has, as in Docker. Pure.
+"""Apply a container's `Confinement` (privileged mode, shared namespaces, AppArmor) to the default spec, as Docker does.
 
-Devices, and namespaces of other containers, are found when it starts: `container/grants.py`.
+Pure. Devices and the namespaces of other containers are resolved at start: see `container/grants.py`.
 """
 
 from msgspec.structs import replace
@@ -19,8 +19,9 @@ _SHM = defaults.SHARED_MEMORY.destination
 def confined(
     spec: Spec, message: types.Confinement, all_capabilities: frozenset[str], all_cgroups: tuple[str, ...]
 ) -> Spec:
-    """Return `spec`, which has only the mounts of every container so far, as `message` has it. `all_cgroups` are
-    the names of the v1 hierarchies. Raises InvalidArgument."""
+    """Apply `message` to `spec`, which has only the default mounts so far. `all_cgroups` are the names of the v1
+    hierarchies. Raises InvalidArgument.
+    """
     wanted = from_message(message, Confinement)
     modes = {
         "pid": wanted.pid_namespace,
@@ -50,7 +51,7 @@ def confined(
 
 
 def _writable(mounts: tuple[Mount, ...], all_cgroups: tuple[str, ...]) -> tuple[Mount, ...]:
-    """Who is privileged may write to /sys and make cgroups below his own, in every hierarchy."""
+    """A privileged container may write to /sys and create cgroups below its own, in every hierarchy."""
     kept = [
         replace(mount, options=tuple(option for option in mount.options if option != "ro"))
         for mount in mounts
@@ -63,7 +64,9 @@ def _writable(mounts: tuple[Mount, ...], all_cgroups: tuple[str, ...]) -> tuple[
 
 
 def _with_shared_memory(mounts: tuple[Mount, ...], wanted: Confinement) -> tuple[Mount, ...]:
-    """/dev/shm goes with the IPC namespace. A bind mount comes after the kernel's own file systems (`ground.py`)."""
+    """/dev/shm follows the IPC namespace. A bind mount must come after the kernel's file systems
+    (`initial_mounts.py`).
+    """
     mode, others = wanted.ipc_namespace, tuple(mount for mount in mounts if mount.destination != _SHM)
     if mode == "none":
         return others

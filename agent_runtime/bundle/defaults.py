@@ -1,4 +1,4 @@
-"""What every container gets unless it asks otherwise: mounts, hidden and read-only paths, sysctls. Docker's values."""
+"""Container defaults, with Docker's values: mounts, masked and read-only paths, sysctls."""
 
 from pyswarm.agent_runtime.bundle.runtime_spec import Mount
 from pyswarm.proto.model import confinement
@@ -6,7 +6,7 @@ from pyswarm.proto.model import confinement
 PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 
 SHARED_MEMORY = Mount("/dev/shm", "tmpfs", "shm", ("nosuid", "noexec", "nodev", "mode=1777", "size=67108864"))
-"""Of the size of /dev, which it is a part of: each file system more costs every container that ends."""
+"""Has the size of /dev, whose tmpfs it shares: every extra file system makes a container's exit slower."""
 
 MOUNTS = (
     Mount("/proc", "proc", "proc", ("nosuid", "noexec", "nodev")),
@@ -24,12 +24,12 @@ SYSCTL = {"net.ipv4.ip_unprivileged_port_start": "0", "net.ipv4.ping_group_range
 """So that a process without root may listen on port 80 and send pings, inside its own network namespace."""
 
 MAKE_SOURCE, TOP_ONLY = "x-make-source", "x-top-only"
-"""Options of the daemon's bind mounts: a missing directory is made; `ro` is not for what is mounted below."""
+"""Options of the daemon's bind mounts: create a missing source directory; do not apply `ro` to submounts."""
 
 NOFILE_SOFT, NOFILE_HARD = 1024, 524288
 
 INIT_POINT = "/dev/pyswarm-init"
-"""In /dev, which is the container's own and nothing else may be mounted on: it leaves nothing in the writable layer."""
+"""In /dev, which is private to the container and cannot be mounted over, so it leaves nothing in the writable layer."""
 
 NODES = (
     ("null", 1, 3), ("zero", 1, 5), ("full", 1, 7), ("random", 1, 8), ("urandom", 1, 9), ("tty", 5, 0),

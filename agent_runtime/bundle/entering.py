@@ -1,4 +1,4 @@
-"""The beginning of a container's program: join its cgroups and namespaces, and name it. Pure."""
+"""The first steps of a container's start program: join its cgroups and namespaces, and set its host name. Pure."""
 
 import os
 import struct
@@ -18,7 +18,7 @@ _SIGKILL = 9
 
 
 def clone_flags(spec: Spec) -> int:
-    """Return the flags of the namespaces that a container is born in. Its cgroup namespace comes after its cgroup."""
+    """Return the clone flags for new namespaces. The cgroup namespace is created later, after joining the cgroup."""
     return sum(_CLONE_FLAGS.get(each.type, 0) for each in spec.linux.namespaces if not each.path)
 
 
@@ -33,8 +33,8 @@ def enter_namespaces(w: Writer, spec: Spec, given: Handover) -> None:
             w.field = f"linux.namespaces[{spec.linux.namespaces.index(types[kind])}]"
             w.call("setns", given.slot(f"namespace {kind}"), NAMESPACE_FLAGS[kind], label=f"join {types[kind].path}")
     if "mount" in types and types["mount"].path:
-        # Joining leads to that namespace's root. It has to be one that was made for this container: the rootfs becomes
-        # its root, and whoever lives in another container's would lose his files.
+        # setns moves to that namespace's root. The namespace must have been made for this container: the rootfs becomes
+        # its root, so processes of another container in it would lose their files.
         label = f"find the rootfs {spec.root.path} in {types['mount'].path}"
         w.call("chdir", w.text(spec.root.path), label=label)
     w.field = "linux.uidMappings"
@@ -52,7 +52,7 @@ def enter_namespaces(w: Writer, spec: Spec, given: Handover) -> None:
 
 
 def set_names(w: Writer, spec: Spec) -> None:
-    """Name the container, unless it has the machine's names."""
+    """Set the host and domain names, unless the container shares the host's UTS namespace."""
     if all(each.type != "uts" for each in spec.linux.namespaces):
         return
     for field, call, value in (

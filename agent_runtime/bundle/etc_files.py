@@ -17,7 +17,7 @@ ff02::2\tip6-allrouters
 
 
 LINKS = {"mtab": "/proc/mounts"}
-"""Links of /etc that a container has unless its image says otherwise: where old programs look for what is mounted."""
+"""Symlinks added to /etc unless the image has these entries. Old programs read the mount table from mtab."""
 
 
 def hosts(hostname: str, extra: Sequence[str], domainname: str = "") -> str:
@@ -36,9 +36,9 @@ def hosts(hostname: str, extra: Sequence[str], domainname: str = "") -> str:
 
 
 def resolv_conf(config: pb.ContainerConfig, machine: str) -> str:
-    """Return /etc/resolv.conf: the servers asked for, or else those of the machine that a container can reach.
+    """Return /etc/resolv.conf: the requested DNS servers, or else those of the host that a container can reach.
 
-    `machine` is the machine's own file.
+    `machine` is the content of the host's resolv.conf.
     """
     servers, search, options = (
         list(config.dns_servers),
@@ -55,7 +55,7 @@ def resolv_conf(config: pb.ContainerConfig, machine: str) -> str:
         if len(words) > 1 and words[0] == "options" and not config.dns_options:
             options = words[1:]
     if list(config.dns_servers) == [OWN_RESOLVER] and not any(map(_is_ndots, config.dns_options)):
-        # A service's name has no dot, and is to be asked as it is before any search domain is tried.
+        # Service names have no dot, and must be looked up as they are before any search domain is tried.
         options = [*(option for option in options if not _is_ndots(option)), "ndots:0"]
     lines = [f"nameserver {server}" for server in servers]
     lines += [f"search {' '.join(search)}"] * bool(search) + [f"options {' '.join(options)}"] * bool(options)
@@ -63,7 +63,7 @@ def resolv_conf(config: pb.ContainerConfig, machine: str) -> str:
 
 
 def names_a_server(machine: str) -> bool:
-    """Whether a resolver's file names a server that every container can reach."""
+    """Whether a resolv.conf lists a DNS server that every container can reach."""
     return any(_reached_at(server, "") for server in name_servers(machine))
 
 
@@ -72,7 +72,9 @@ def _is_ndots(option: str) -> bool:
 
 
 def _reached_at(server: str, machines_resolver: str) -> str:
-    """Return the address by which containers reach a name server of the machine, "" if none does: they have no IPv6."""
+    """Return the address at which containers reach a DNS server of the host, or "" if they cannot (they
+    have no IPv6).
+    """
     if is_on_loopback(server):
         return machines_resolver
     return "" if ":" in server else server

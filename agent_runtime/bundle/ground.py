@@ -1,8 +1,7 @@
-"""Where a child stands when it begins, until the rootfs is its root: two kinds of ground. Pure.
+"""The mounts that a child starts with, until it pivots to its rootfs: the spawner's or the host's. Pure.
 
-The daemon's children begin in the spawner's file system, which has nothing in it, so that starting one costs the same
-however many mounts the machine has. The command line's begin with a copy of the machine's mounts: hooks want to find
-their files.
+The daemon's children start in the spawner's empty file system, so the cost of a start does not depend on the number of
+host mounts. Children of the OCI CLI start with a copy of the host's mounts, because hooks need their files.
 """
 
 from collections.abc import Sequence
@@ -20,13 +19,13 @@ _ROOTFS_POINT, _EMPTY_POINT = "/rootfs", "/empty"
 
 
 class Ground(Protocol):
-    """For one program: the calls come in this order."""
+    """Used for one program; the methods are called in this order."""
 
     def kernels(self, mounts: Sequence[Mount]) -> int:
-        """Return after how many of the mounts the kernel's files are hidden and protected."""
+        """Return the number of mounts after which masked and read-only paths are applied."""
 
     def look_around(self, w: Writer, hidden: Sequence[str]) -> None:
-        """Take what is needed of the ground before anything is joined. `hidden`: paths that are to be covered."""
+        """Open what is needed from the initial mounts before joining namespaces. `hidden`: the paths to mask."""
 
     def attach(self, w: Writer, root: Slot) -> RootfsWriter:
         """Attach the rootfs."""
@@ -35,20 +34,22 @@ class Ground(Protocol):
         """Mount a file system of the container's own; return its slot."""
 
     def hide(self, rootfs: RootfsWriter) -> None:
-        """Cover what is to be hidden."""
+        """Apply the masked paths."""
 
     def leave(self, rootfs: RootfsWriter) -> None:
-        """Make the rootfs the root, and let go of the ground."""
+        """Make the rootfs the root, and detach the initial mounts."""
 
 
 class SpawnersGround:
-    """The spawner's file system: what covers files and directories is taken from the container's own mounts."""
+    """The spawner's empty file system. Masks for files and directories come from the container's own mounts."""
 
     def __init__(self) -> None:
         self._hidden: Sequence[str] = ()
 
     def kernels(self, mounts: Sequence[Mount]) -> int:
-        """Those of the container's own: the machine's /sys may be mounted over it, for what watches a machine."""
+        """Count only the container's own kernel file systems: a monitoring agent may mount the host's /sys
+        over them.
+        """
         return len([*takewhile(_is_kernels, mounts)])
 
     def look_around(self, w: Writer, hidden: Sequence[str]) -> None:
@@ -76,8 +77,9 @@ class SpawnersGround:
 
 
 class MachinesGround:
-    """A copy of the machine's mounts. `kernel_mounts` is for a root that cannot be pivoted to: see
-    `RootfsWriter.change_root`."""
+    """A copy of the host's mounts. `kernel_mounts` is for when pivot_root is impossible: see
+    `RootfsWriter.change_root`.
+    """
 
     def __init__(self, kernel_mounts: Sequence[str] | None = None) -> None:
         self._kernel_mounts = kernel_mounts
@@ -85,11 +87,13 @@ class MachinesGround:
         self._empty: Slot | None = None
 
     def kernels(self, mounts: Sequence[Mount]) -> int:
-        """All: that is what a config.json means."""
+        """Count all mounts, as the OCI specification defines it."""
         return len(mounts)
 
     def look_around(self, w: Writer, hidden: Sequence[str]) -> None:
-        """Take a mount of the machine's /dev/null for every path that may be a file, while it is that for certain."""
+        """Clone a mount of /dev/null for every masked path that may be a file, while /dev/null is certain to be the
+        host's.
+        """
         w.field, null = "linux.maskedPaths", w.text("/dev/null")
         self._covers = {path: w.new_slot() for path in hidden}
         for path, cover in self._covers.items():
@@ -97,7 +101,7 @@ class MachinesGround:
             w.call("open_tree", n.AT_FDCWD, null, flags, label=f"hide {path}", save=cover)
 
     def attach(self, w: Writer, root: Slot) -> RootfsWriter:
-        # What the machine mounts later may come in, nothing of ours goes out.
+        # Later host mounts propagate in; none of ours propagate out.
         w.call("mount", 0, w.text("/"), 0, n.MS_REC | n.MS_SLAVE, 0, label="cut off the machine's mounts")
         rootfs = RootfsWriter(w, root)
         self._empty = rootfs.attach_here()

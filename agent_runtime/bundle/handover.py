@@ -1,14 +1,14 @@
-"""Which descriptors a start program begins with, by name. Pure.
+"""The descriptors that are passed to a start program, by name. Pure.
 
-Whoever clones a child opens them, in this order; the program finds each in the slot of its place.
+The parent opens them in this order, and the program finds each in the slot with the same index.
 
     rootfs            a detached mount
-    stdout, stderr    of a child of the daemon's; on a terminal, both are that. `stdin` comes late, if there is one
-    report, go, sync  pipes between the command line and its child
-    cgroup N          files by which v1 cgroups are joined
-    namespace KIND    one that is joined; a pid namespace is the daemon's last, for the spawner to clone into
-    mounts[N]         a detached mount of something that the child could not reach, or make as well
-    device PATH       the same of a device, where nobody can make any
+    stdout, stderr    for the daemon's children; with a TTY, both are the terminal. `stdin`, if any, comes later
+    report, go, sync  pipes between the OCI CLI and its child
+    cgroup N          files for joining v1 cgroups
+    namespace KIND    a namespace to join; the daemon passes a PID namespace last, for the spawner to clone into
+    mounts[N]         a detached mount of something that the child cannot reach or create itself
+    device PATH       a detached mount of a device, where mknod is not permitted
 """
 
 from dataclasses import dataclass
@@ -39,7 +39,7 @@ class Handover:
 
 
 def of_daemon(spec: Spec, *, cgroup_files: int, has_stdin: bool) -> Handover:
-    """Return what the daemon opens. The spawner knows the first three by their places, and keeps the output open."""
+    """Return what the daemon opens. The spawner knows the first three by position, and keeps the output open."""
     names = ["rootfs", "stdout", "stderr", *_of_spec(spec, cgroup_files)]
     names += [f"mounts[{index}]" for index, mount in enumerate(spec.mounts) if is_the_containers_own(spec, mount)]
     names += ["stdin"] if has_stdin else ()
@@ -64,13 +64,14 @@ def _of_spec(spec: Spec, cgroup_files: int) -> list[str]:
 
 
 def is_handed_over(mount: Mount) -> bool:
-    """Whether whoever clones the child makes the mount, and the program attaches it."""
+    """Whether the parent creates the mount and the program only attaches it."""
     return binds(mount) or copies_up(mount)
 
 
 def is_the_containers_own(spec: Spec, mount: Mount) -> bool:
-    """Whether the daemon makes a mount that a program otherwise makes itself: its cgroups of v1, which are nowhere in
-    the spawner's reach, and its terminals, of which the daemon holds the other ends."""
+    """Whether the daemon creates a mount that the program would otherwise create: v1 cgroups, which the spawner cannot
+    reach, and the devpts of a TTY, whose master side the daemon holds.
+    """
     return mount.type == "cgroup" or (mount.type == "devpts" and spec.process.terminal)
 
 

@@ -1,8 +1,8 @@
-"""The daemon's start programs, kept: containers of a service differ in little more than their names. Pure.
+"""Cache of the daemon's start programs: the containers of a service differ in little more than their host names. Pure.
 
-To compile one takes a third of a millisecond, as much as the kernel needs for many of its steps. So the name is left
-open in a program that is kept, wherever it is: the host name, and the variable that tells it. Where a network namespace
-and handed over mounts come from makes no difference to it, either.
+Compiling one takes a third of a millisecond, as long as the kernel needs for many of its steps. A cached program has a
+placeholder for the host name, also in the HOSTNAME variable. It does not depend on the source of the network namespace
+or of passed mounts either.
 """
 
 from collections.abc import Iterator
@@ -20,16 +20,16 @@ from pyswarm.agent_runtime.bundle.spec_linux import Device
 from pyswarm.agent_runtime.kernel.program import Program
 
 _NAME_BYTES = 64
-"""The longest that the kernel takes; a shorter name ends with its first NUL byte."""
+"""The kernel's maximum; a shorter name ends at its first NUL byte."""
 _OPEN = "\1" * _NAME_BYTES
-"""Stands for the name: nobody is called so."""
+"""Stands in for the host name; no real name looks like this."""
 _VARIABLE = "HOSTNAME="
 
 
 def program_for(
     spec: Spec, given: Handover, *, seccomp: bytes, is_directory: frozenset[str], is_held: bool = False
 ) -> Program:
-    """Return the program of a container of the daemon's; see `compile_container`."""
+    """Return the start program for one of the daemon's containers; see `compile_container`."""
     own = f"{_VARIABLE}{spec.hostname}"
     env = tuple(f"{_VARIABLE}{_OPEN}" if line == own else line for line in spec.process.env)
     linux = spec.linux
@@ -72,7 +72,7 @@ def _without_name(
     is_directory: frozenset[str],
     is_held: bool,
 ) -> tuple[Program, tuple[int, ...]]:
-    """Return the program of all containers that differ in nothing but their names, and where those belong."""
+    """Return the program shared by all containers that differ only in their host name, and the offsets of that name."""
     linux = Linux(
         namespaces=namespaces, sysctl=dict(sysctl), masked_paths=paths[0], readonly_paths=paths[1], devices=devices
     )

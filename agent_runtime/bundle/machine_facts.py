@@ -1,4 +1,4 @@
-"""Names that a config.json uses for values of the kernel: device types, priorities, policies. Pure."""
+"""Symbolic names that config.json uses for kernel values: device types, priorities, policies. Pure."""
 
 import stat
 

@@ -1,7 +1,7 @@
-"""What the options of a mount mean: attributes, propagation, binding, and what is left for the file system. Pure.
+"""Parse mount options into attributes, propagation, bind flags and file system data. Pure.
 
-The names are those of the OCI specification's table, which are mount(8)'s; an `r` in front applies an attribute or a
-propagation to every mount below as well.
+The names are those of the OCI specification, which follows mount(8). An `r` prefix applies an attribute or a
+propagation mode to all submounts as well.
 """
 
 from collections.abc import Sequence
@@ -55,7 +55,7 @@ class MountOptions:
 
     @property
     def copies_up(self) -> bool:
-        """Whether a tmpfs shall begin with what the rootfs has at its place."""
+        """Whether a tmpfs starts with a copy of the rootfs content at its mount point."""
         return "tmpcopyup" in self.own
 
     @property

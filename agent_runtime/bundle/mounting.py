@@ -1,4 +1,4 @@
-"""The mounts of a container's program, in the order in which they are asked for. Pure."""
+"""Write the mounts of a container's start program, in the requested order. Pure."""
 
 import msgspec
 
@@ -11,8 +11,9 @@ from pyswarm.agent_runtime.kernel.program import Slot, Writer
 
 
 class Mounting:
-    """Writes mounts, and knows afterwards which ones others need: `ptys` is the slot of the container's terminals, if
-    it has any. `is_directory` names the handed over mounts that are directories."""
+    """Writes mounts and remembers those that later steps need: `ptys` is the slot of the container's devpts, if any.
+    `is_directory` names the passed mounts that are directories.
+    """
 
     def __init__(
         self, w: Writer, rootfs: RootfsWriter, given: Handover, ground: Ground, is_directory: frozenset[str]
@@ -26,7 +27,7 @@ class Mounting:
         self.ptys: Slot | None = None
 
     def write(self, name: str, mount: Mount) -> None:
-        """Write the mount that is the member `name` of the config.json."""
+        """Write the mount for the config.json field `name`."""
         self._w.field, place = name, mount.destination.rstrip("/")
         if name in self._given:
             self._rootfs.bind(mount, self._given.slot(name), name in self._is_directory)
@@ -47,14 +48,14 @@ class Mounting:
                 self._rootfs.dev = attached
 
     def finish(self) -> None:
-        """Make those read-only that are to be, now that all that belongs into them is there."""
+        """Apply the deferred read-only flags, now that everything inside those mounts has been created."""
         for name, mount, place in self._read_only:
             self._w.field = name
             self._rootfs.make_read_only(mount, place)
 
 
 def _becomes_read_only_late(mount: Mount) -> bool:
-    """Nothing is ever made in what the kernel fills."""
+    """Read-only is deferred so that mount points can be created; sysfs and cgroup2 never need that."""
     return mount.type not in ("sysfs", "cgroup2") and bool({"ro", "rro"} & set(mount.options))
 
 

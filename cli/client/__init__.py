@@ -1,1 +1,1 @@
-"""The command line's edges: the control API, pyswarmd's socket, this machine's addresses."""
+"""The CLI's clients: for the control API, pyswarmd's socket and this node's other daemons."""

@@ -1,7 +1,7 @@
-"""Certificates that this node's own manager issues: what `--host` shows to another manager, and those of Docker's API.
+"""Certificates issued by the local manager: the admin certificate for `--host`, and Docker API certificates.
 
-The node's certificate is a worker's, and the manager's never leaves its process. Apart from control.py, because only
-such commands need cryptography.
+The node's certificate has only a worker's rights, and the manager's never leaves its process. Separate from control.py
+because only these commands need to import cryptography.
 """
 
 from collections.abc import Sequence
@@ -17,9 +17,9 @@ from pyswarm.proto.v1 import ca_pb2, ca_pb2_grpc
 
 
 async def administrator_certificates(settings: Settings) -> Source:
-    """Return where to take them from. Raises SwarmError when this node's manager does not issue one.
+    """Return the certificate source for `--host`. Raises SwarmError if the local manager refuses to issue one.
 
-    Where no manager runs it is the node's certificate: what may be done with that, the other manager says.
+    Without a local manager this is the node's certificate, and the remote manager decides what it may do.
     """
     if not is_served(settings.paths.manager_socket):
         return settings.paths.certificates
@@ -32,10 +32,10 @@ async def administrator_certificates(settings: Settings) -> Source:
 
 
 async def docker_api_files(settings: Settings, hosts: Sequence[str], *, seconds: float) -> dict[str, str]:
-    """Return what `DOCKER_CERT_PATH` holds, by the files' names: a client's, or with `hosts` a server's."""
+    """Return the files of `DOCKER_CERT_PATH` by name: for a client, or for a server if `hosts` is given."""
     must_be_here(settings)
     key, csr = make_csr()
-    # It says why, where no manager runs.
+    # `connect` raises an error with the reason if no manager runs here.
     async with connect(settings), open_unix_channel(settings.paths.manager_socket) as channel:
         request = ca_pb2.CertifyForDockerApiRequest(csr_pem=csr, hosts=hosts, expiry_seconds=seconds)
         issued = await ca_pb2_grpc.LocalCAStub(channel).CertifyForDockerApi(request)

@@ -1,4 +1,4 @@
-"""One build on this node's runtime: its questions are answered from this machine's files, secrets and agents."""
+"""Run a build on this node's runtime, and serve its requests for local files, secrets and SSH agents."""
 
 import asyncio
 import os
@@ -27,7 +27,7 @@ _NETWORK_SECONDS = 60.0
 
 @dataclass(frozen=True)
 class Directory:
-    """A context; `ignored` are the patterns of its ignore file."""
+    """A build context; `ignored` are the patterns of its ignore file."""
 
     path: Path
     ignored: Sequence[str] = ()
@@ -35,8 +35,11 @@ class Directory:
 
 @dataclass(frozen=True)
 class Offered:
-    """What a build may ask for. `archive`: the beginning of the main context's tar, and where the rest is read.
-    `network`: the one that its steps are on, "" for the bridge."""
+    """The inputs that a build may request.
+
+    `archive`: the first bytes of the main context's tar, and the stream with the rest. `network`: the network for its
+    steps, "" for the bridge.
+    """
 
     directories: Mapping[str, Directory] = field(default_factory=dict)
     archive: tuple[bytes, BinaryIO] | None = None
@@ -52,7 +55,7 @@ def builder_of(channel: Any) -> "build_pb2_grpc.BuilderAsyncStub":
 async def build_image(
     settings: Settings, request: pb.BuildRequest, offered: Offered, hear: Callable[[pb.BuildOutput], None]
 ) -> pb.BuildResult:
-    """`hear` is told all but questions. It takes as long as the steps do."""
+    """Pass every output except questions to `hear`. There is no deadline: the call lasts as long as the build steps."""
     async with runtime_channel(settings, starts=True) as channel, AsyncExitStack() as kept:
         answering = _Answering(settings, offered, kept)
         kept.callback(answering.end)
@@ -100,13 +103,13 @@ class _Answering:
             yield pb.BuildInput(answer=answer)
 
     def end(self) -> None:
-        """gRPC would wait for the next input for ever."""
+        """End the input stream; otherwise gRPC would wait for the next input forever."""
         while not self._answers.empty():
             self._answers.get_nowait()
         self._answers.put_nowait(None)
 
     def opened(self, question: pb.BuildQuestion) -> asyncio.Queue[pb.BuildQuestion]:
-        """Return where more questions of the same number will be."""
+        """Return the queue for follow-up questions with the same number."""
         self._open[question.number] = asyncio.Queue(_WAITING)
         return self._open[question.number]
 
@@ -146,7 +149,9 @@ class _Answering:
     async def _network(self) -> pb.BuildNetwork:
         socket, remedy = self._settings.paths.worker_socket, "See `pyswarm info`, or build with --network none or host."
         if not is_served(socket):
-            raise Unavailable("this node's worker does not run, and lends no network", remedy=remedy)
+            raise Unavailable(
+                "cannot provide a network for the build: this node's worker is not running", remedy=remedy
+            )
         channel = await self._kept.enter_async_context(open_unix_channel(socket))
         stub = local_pb2_grpc.LocalNetworksStub(channel)
         call = stub.LendNetwork(local_pb2.LendNetworkRequest(network=self._offered.network))
@@ -155,7 +160,7 @@ class _Answering:
             async with asyncio.timeout(_NETWORK_SECONDS):
                 return await anext(aiter(call))
         except (TimeoutError, StopAsyncIteration) as error:
-            raise Unavailable("this node's worker lends no network", remedy=remedy) from error
+            raise Unavailable("the worker did not provide a network for the build", remedy=remedy) from error
 
 
 async def _files(

@@ -1,4 +1,4 @@
-"""The containers of this node, through its runtime's unix socket."""
+"""Client for this node's containers, over the runtime's unix socket."""
 
 from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
@@ -27,11 +27,11 @@ if TYPE_CHECKING:
     from pyswarm.proto.task_lookup import TaskMatch
 
 _STOP_TIMEOUT_SECONDS = 90.0
-"""What stopping may take beyond the grace period."""
+"""How long stopping may take beyond the grace period."""
 
 
 class ContainersClient:
-    """What changes a container of one's own goes through the worker, which keeps it."""
+    """Changes to a standalone container go through the worker, which manages it."""
 
     def __init__(self, channel: Any, settings: Settings) -> None:
         self._settings = settings
@@ -43,7 +43,7 @@ class ContainersClient:
         return [_container(message) for message in answer.containers]
 
     async def listed(self, filters: Filters | None = None, *, with_stopped: bool = True) -> list[StoredContainer]:
-        """Return those that match, with what the worker knows of them: ports, and who is about to be restarted."""
+        """Return the matching containers, with the worker's data about them: ports, and pending restarts."""
         filters = await resolve_bounds(filters or Filters(), self.find)
         containers, images = await self.snapshot(filters)
         matching = container_list.chosen(containers, images, filters, every=with_stopped)
@@ -62,7 +62,7 @@ class ContainersClient:
         return joined(answer.containers, records), {image.id: image for image in images}
 
     async def get(self, name: str) -> pb.Container:
-        """Return the container that a name, slot, id or prefix means. Raises NotFound, InvalidArgument."""
+        """Return the container with this name, slot, id or id prefix. Raises NotFound, InvalidArgument."""
         answer = await self._stub.ListContainers(pb.ListContainersRequest(), timeout=CALL_TIMEOUT_SECONDS)
         container = await lookup_container(name, answer.containers, self._find_task)
         if container is None:
@@ -76,11 +76,11 @@ class ContainersClient:
         return await find_task_from_any_node(self._settings, reference)
 
     async def written_bytes(self) -> Mapping[str, int]:
-        """Return what each container takes up on the disk, by id: what it has written, and its log."""
+        """Return each container's disk usage by id: its writable layer and its log."""
         return (await self._stub.GetDiskUsage(pb.GetDiskUsageRequest(containers_only=True))).containers
 
     async def used_images(self) -> set[str]:
-        """Return the ids of the images that containers were made of, whether or not these run."""
+        """Return the ids of the images that containers use, running or not."""
         answer = await self._stub.ListContainers(pb.ListContainersRequest(), timeout=CALL_TIMEOUT_SECONDS)
         return {message.image_id for message in answer.containers}
 
@@ -88,7 +88,7 @@ class ContainersClient:
         return (await self.get(name)).id
 
     async def inspect(self, name: str) -> dict[str, Any]:
-        """Return what the runtime tells of a container, under Docker's names."""
+        """Return the runtime's data about a container, with Docker's field names."""
         message = await self.get(name)
         known = _container(message)
         image: Mapping[str, Any] = {}
@@ -101,8 +101,10 @@ class ContainersClient:
         return container_json(message, name=known.name, state=known.state, volumes=volumes, image=image)
 
     async def stop(self, name: str, grace_seconds: int | None, signal: str) -> None:
-        """Ask it to stop, by its own signal if that is "", and kill it after the grace period, which is its own if None
-        and has no end if -1."""
+        """Send the stop signal, and kill the container after the grace period.
+
+        An empty `signal` and a `grace_seconds` of None select the container's defaults; -1 waits forever.
+        """
         found = await self.get(name)
         if found.config.restartable:
             async with connect_own(self._settings) as own:
@@ -134,7 +136,7 @@ class ContainersClient:
         await self._stub.RemoveContainer(request, timeout=_STOP_TIMEOUT_SECONDS)
 
     async def wait(self, name: str) -> int:
-        """Return the exit code once it has stopped, however long that takes and whichever daemon is restarted."""
+        """Wait for the container to stop and return its exit code. Has no deadline and survives daemon restarts."""
         found = await self.get(name)
         if found.config.restartable:
             async with connect_own(self._settings) as own:
@@ -149,14 +151,14 @@ class ContainersClient:
         await self._stub.UnpauseContainer(pb.ContainerId(id=await self.find(name)), timeout=CALL_TIMEOUT_SECONDS)
 
     async def update(self, name: str, *, nano_cpus: int | None, memory_bytes: int | None, pids: int | None) -> None:
-        """Change the limits that are not None; 0 takes one away."""
+        """Change the limits that are not None; 0 removes a limit."""
         request = pb.UpdateContainerRequest(
             id=await self.find(name), nano_cpus=nano_cpus, memory_bytes=memory_bytes, pids=pids
         )
         await self._stub.UpdateContainer(request, timeout=CALL_TIMEOUT_SECONDS)
 
     async def stats(self, ids: Sequence[str], *, pressure: bool) -> list[pb.ContainerStats]:
-        """Return what these have used; all that run, if none is named. `pressure`: also how long they had to wait."""
+        """Return resource usage for `ids`, or for all running containers. `pressure` adds stall times (PSI)."""
         request = pb.GetStatsRequest(ids=ids, pressure=pressure)
         answer = await self._stub.GetStats(request, timeout=CALL_TIMEOUT_SECONDS)
         return list(answer.stats)
@@ -175,7 +177,7 @@ class ContainersClient:
             yield record
 
     async def _following(self, request: pb.ReadLogsRequest) -> AsyncIterator[pb.LogRecord]:
-        """The container writes on while its runtime is restarted."""
+        """Follow the log across restarts of the runtime, during which the container keeps writing."""
         from pyswarm.proto.rpc.log_following import follow_logs
         from pyswarm.proto.v1.logs_pb2 import LogMessage, LogOptions
 
@@ -188,16 +190,16 @@ class ContainersClient:
             yield pb.LogRecord(**{field.name: value for field, value in told.ListFields()})
 
     async def events(self, *, since: float, until: float) -> AsyncIterator[pb.ContainerEvent]:
-        """Yield what the runtime remembers from `since` on, and what happens (0: no bound)."""
+        """Yield the runtime's buffered events from `since` on, then live events (0: no bound)."""
         async for event in self._stub.WatchEvents(pb.WatchEventsRequest(since=since, until=until)):
             yield event
 
     def attach(self, inputs: AsyncIterator[pb.ExecInput]) -> AsyncIterator[pb.ExecOutput]:
-        """Be attached to a running container; the first input names it."""
+        """Attach to a running container; the first input names it."""
         return aiter(self._stub.AttachContainer(inputs))
 
     async def has_started(self, container_id: str) -> bool:
-        """Whether there is such a container, and it runs or has ended."""
+        """Whether the container exists and is running or has exited."""
         try:
             message = await self._stub.GetContainer(pb.ContainerId(id=container_id), timeout=CALL_TIMEOUT_SECONDS)
         except NotFound:
@@ -209,7 +211,7 @@ class ContainersClient:
         return message.config.tty
 
     async def stat_file(self, container_id: str, path: str, *, follow: bool) -> pb.FileStat | None:
-        """Return what a path in a container is; None if there is nothing. `follow`: not the link, but what it names."""
+        """Stat a path in a container; None if it does not exist. `follow`: follow a symbolic link."""
         request = pb.FileRequest(id=container_id, path=path, follow=follow)
         try:
             return await self._stub.StatFile(request, timeout=CALL_TIMEOUT_SECONDS)
@@ -246,7 +248,7 @@ async def connect_containers(settings: Settings) -> AsyncIterator[ContainersClie
 
 
 def id_meant_by(name: str, names: Mapping[str, str]) -> str:
-    """Return which of the containers, whose `names` are given by id, is meant. Raises NotFound, InvalidArgument."""
+    """Resolve `name` to a container id, given `names` by id. Raises NotFound, InvalidArgument."""
     match = resolve(name, [named_candidate(id, full_name) for id, full_name in names.items()])
     if match is None:
         raise _no_such_container(name)

@@ -1,7 +1,7 @@
-"""The control API as the commands see it: model objects in and out, names and ids as people type them.
+"""Client for the control API: takes and returns model objects, and accepts names and ids as users type them.
 
-Every call has a deadline. Where a call goes: to the manager of `--host` (abroad.py has what that is shown), else
-to the manager on this node through its unix socket.
+Every call has a deadline. Calls go to the manager given by `--host` (abroad.py provides the certificate), or else to
+the local manager over its unix socket.
 """
 
 import json
@@ -63,14 +63,14 @@ class ControlClient:
         return format_unlock_key(told.key) if told.key else None
 
     async def raft_status(self) -> raft_pb2.RaftStatusResponse:
-        """Return how consensus fares; any manager answers, also without a quorum."""
+        """Return the Raft status. Any manager answers, even without a quorum."""
         told: raft_pb2.RaftStatusResponse = await self._raft.GetStatus(
             raft_pb2.RaftStatusRequest(), timeout=CALL_TIMEOUT_SECONDS
         )
         return told
 
     async def rotate_data_key(self) -> int:
-        """Rotate the key that seals the asked manager's files; return how many older ones are kept."""
+        """Rotate the key that encrypts this manager's files; return how many older keys are retained."""
         told = await self._raft.RotateDataKey(raft_pb2.RaftRotateDataKeyRequest(), timeout=CALL_TIMEOUT_SECONDS)
         return int(told.older_keys)
 
@@ -90,7 +90,7 @@ class ControlClient:
         _check_name(wanted, "node")
         answer = await self._stub.ListNodes(pb.ListNodesRequest(ids=[wanted]), timeout=CALL_TIMEOUT_SECONDS)
         if not answer.nodes:
-            raise NotFound(f"no such node: {name}", remedy="`pyswarm node ls` lists what there is.")
+            raise NotFound(f"no such node: {name}", remedy="Run `pyswarm node ls` to list the nodes.")
         return _whole(answer.nodes[0], Node)
 
     async def update_node(self, node: Node, spec: NodeSpec) -> None:
@@ -115,7 +115,7 @@ class ControlClient:
         """Return the service with this id, name or unique id prefix."""
         rows = await self.services([name])
         if not rows:
-            raise NotFound(f"no such service: {name}", remedy="`pyswarm service ls` lists what there is.")
+            raise NotFound(f"no such service: {name}", remedy="Run `pyswarm service ls` to list the services.")
         return rows[0].service
 
     async def create_service(self, spec: ServiceSpec) -> Service:
@@ -130,7 +130,7 @@ class ControlClient:
         return from_message(await self._stub.UpdateService(request, timeout=CALL_TIMEOUT_SECONDS), Service)
 
     async def hold_update(self, service: Service, *, resume: bool) -> Service:
-        """Pause the update that is under way, or let it go on."""
+        """Pause or resume the update in progress."""
         hold = pb.UPDATE_RESUME if resume else pb.UPDATE_PAUSE
         request = pb.UpdateServiceRequest(id=service.id, version=service.version, hold=hold)
         return from_message(await self._stub.UpdateService(request, timeout=CALL_TIMEOUT_SECONDS), Service)
@@ -139,7 +139,7 @@ class ControlClient:
         await self._stub.RemoveService(pb.RemoveServiceRequest(id=service_id), timeout=CALL_TIMEOUT_SECONDS)
 
     async def rebalance(self, names: Sequence[str], *, dry_run: bool) -> list[pb.PlannedMove]:
-        """Have services spread evenly (all when none is named) and return which tasks are moved where."""
+        """Spread services evenly (all of them if none is named) and return the planned moves."""
         request = pb.RebalanceServicesRequest(ids=names, dry_run=dry_run)
         answer = await self._stub.RebalanceServices(request, timeout=CALL_TIMEOUT_SECONDS)
         return list(answer.moves)
@@ -168,7 +168,7 @@ class ControlClient:
         return from_message(await self._stub.CreateSecret(request, timeout=CALL_TIMEOUT_SECONDS), Secret)
 
     async def secrets(self, names: Sequence[str] = ()) -> list[Secret]:
-        """Return the secrets of these ids, names or unique id prefixes, without what they hold."""
+        """Return the secrets with these ids, names or unique id prefixes, without their data."""
         answer = await self._stub.ListSecrets(pb.ListSecretsRequest(ids=names), timeout=CALL_TIMEOUT_SECONDS)
         return [from_message(message, Secret) for message in answer.secrets]
 
@@ -188,7 +188,7 @@ class ControlClient:
         await self._stub.RemoveConfig(pb.RemoveConfigRequest(id=name), timeout=CALL_TIMEOUT_SECONDS)
 
     async def rotate_payload(self, kind: str, name: str, data: bytes) -> pb.RotatePayloadResponse:
-        """Make a new version of a secret or config and have services use it."""
+        """Create a new version of a secret or config and switch the services to it."""
         request = pb.RotatePayloadRequest(kind=kind, name=name, data=data)
         told: pb.RotatePayloadResponse = await self._stub.RotatePayload(request, timeout=CALL_TIMEOUT_SECONDS)
         return told
@@ -210,7 +210,7 @@ class ControlClient:
         leaves_networks: bool = False,
         prune: bool,
     ) -> tuple[list[StackChange], Sequence[str]]:
-        """Return what was changed, and what the managers warn of."""
+        """Return the changes and the managers' warnings."""
         request = _apply_request(name, services, secrets, configs, networks, prune)
         request.leaves_networks = leaves_networks
         answer = await self._stub.ApplyStack(request, timeout=CALL_TIMEOUT_SECONDS)
@@ -242,7 +242,7 @@ class ControlClient:
         return [StackChange(change.id, change.name, change.action, change.kind) for change in answer.changes]
 
     async def explain(self, name: str) -> pb.Explanation:
-        """Return why the task, service or node of this name is as it is."""
+        """Explain the current state of the task, service or node with this name."""
         _check_name(name, "task, service or node")
         told: pb.Explanation = await self._stub.Explain(pb.ExplainRequest(name=name), timeout=CALL_TIMEOUT_SECONDS)
         return told
@@ -250,7 +250,7 @@ class ControlClient:
     # -- streams: these last as long as the caller reads them
 
     async def backup(self) -> AsyncIterator[BackupFacts | bytes]:
-        """Yield what a backup is of, then its pieces."""
+        """Yield the backup's metadata, then its chunks."""
         async for message in self._stub.Backup(pb.BackupRequest()):
             if message.HasField("facts"):
                 told = message.facts
@@ -259,7 +259,7 @@ class ControlClient:
                 yield message.piece
 
     def events(self, *, since: float, until: float, kinds: Sequence[str]) -> AsyncIterator[pb.ClusterEvent]:
-        """A first message that says since when the manager remembers, then what happened and happens."""
+        """Yield a first message with the start of the manager's event history, then past and live events."""
         return aiter(self._stub.Events(pb.EventsRequest(since=since, until=until, kinds=kinds)))
 
     def watch(
@@ -271,10 +271,10 @@ class ControlClient:
         stack: str = "",
         after_version: int = 0,
     ) -> AsyncIterator[pb.WatchEvents]:
-        """An empty message once the watch is in place, then one per version that touches what was asked for.
+        """Yield an empty message once the watch is established, then one message per version with matching changes.
 
-        With `after_version` it goes on behind that version instead of the present one; `VersionTooOld` says that the
-        managers do not remember so far back.
+        With `after_version` the watch resumes after that version instead of the current one. `VersionTooOld` means that
+        the managers' history does not go back that far.
         """
         request = pb.WatchRequest(
             kinds=kinds, service_id=service_id, node_id=node_id, stack=stack, after_version=after_version
@@ -289,7 +289,7 @@ class ControlClient:
 
 
 def _whole(message: Any, record: type[R]) -> R:
-    """Read what is edited: its spec is written back as it is known here, so nothing of it may be unknown."""
+    """Decode an object that may be edited. Its spec is written back as decoded, so it must have no unknown fields."""
     check_understood(message.spec)
     return from_message(message, record)
 
@@ -314,7 +314,7 @@ def _apply_request(
 
 @asynccontextmanager
 async def connect(settings: Settings) -> AsyncIterator[ControlClient]:
-    """Yield a client of the manager that `settings` mean. Raises NotAManager, Unavailable."""
+    """Yield a client of the manager that `settings` select. Raises NotAManager, Unavailable."""
     if settings.host:
         from pyswarm.cli.client.abroad import administrator_certificates
 
@@ -353,7 +353,7 @@ async def _check_local_manager(settings: Settings) -> None:
 
 
 def _stored_role(settings: Settings) -> str:
-    """Return what this machine is to its cluster, "" when it is in none. Raises FailedPrecondition."""
+    """Return this node's role, or "" if it is not in a cluster. Raises FailedPrecondition."""
     try:
         return str(json.loads(settings.paths.node_file.read_bytes())["role"])
     except FileNotFoundError:

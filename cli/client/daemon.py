@@ -14,8 +14,9 @@ from pyswarm.proto.interpreter import must_be_fit_for_a_node
 
 START_TIMEOUT_SECONDS = 60.0
 UNIT_TIMEOUT_SECONDS = 450.0
-"""How long systemd may take: the unit waits for the machine's network, for which Debian allows two minutes, and
-gives pyswarmd five."""
+"""How long `systemctl start` may take: the unit waits for the network (up to two minutes on Debian) and allows pyswarmd
+five minutes.
+"""
 
 UNIT = "pyswarmd.service"
 _SYSTEMD_IS_RUNNING = Path("/run/systemd/system")
@@ -62,7 +63,7 @@ async def _start_unit() -> None:
 
 
 def _start_in_background(settings: Settings) -> "subprocess.Popen[bytes]":
-    """Start pyswarmd in a session of its own, so that it outlives this command and its terminal."""
+    """Start pyswarmd in a new session, so that it outlives this command and its terminal."""
     settings.paths.logs.mkdir(parents=True, exist_ok=True)
     with (settings.paths.logs / "pyswarmd.log").open("ab") as log:
         return subprocess.Popen(
@@ -78,7 +79,7 @@ def _start_in_background(settings: Settings) -> "subprocess.Popen[bytes]":
 async def _until_it_answers(settings: Settings, started: "subprocess.Popen[bytes] | None", *, see: str) -> None:
     try:
         async with asyncio.timeout(START_TIMEOUT_SECONDS):
-            # A socket's appearance is no event that asyncio can wait for without a file watch of our own.
+            # Poll: asyncio cannot wait for a socket file to appear without a file watch.
             while not await _answers(settings):
                 if started is not None and started.poll() is not None:
                     raise Unavailable(

@@ -1,4 +1,4 @@
-"""Have the managers move this node's tasks elsewhere, asked with the node's own certificate: a worker may, too."""
+"""Drain this node: ask the managers to move its tasks elsewhere. Uses the node's certificate, so workers can too."""
 
 import asyncio
 from collections.abc import Callable
@@ -19,11 +19,13 @@ LOOK_SECONDS = 0.25
 CALL_SECONDS = 3.0
 
 UNHEARD_SECONDS = 10.0
-"""How long managers may fail to answer: some elections. Without them nothing moves, however long one waits."""
+"""How long to retry when no manager answers: enough for a few elections. Without managers, no task moves anyway."""
 
 
 async def drain(paths: NodePaths, node: NodeRecord, *, seconds: float | None, say: Callable[[str], None]) -> str:
-    """Return "" once no task is left here, else why that was given up. Without `seconds` the node's timeout holds."""
+    """Return "" once no task is left here, or else the reason for giving up. `seconds` defaults to the
+    node's timeout.
+    """
     if is_refused_as_duplicate(paths):
         return "this machine runs a copy of another node's disk, and the tasks are that node's"
     pool = ManagerPool([manager.addr for manager in node.managers], lambda: channel_credentials(paths.certificates))
@@ -51,7 +53,7 @@ async def drain(paths: NodePaths, node: NodeRecord, *, seconds: float | None, sa
                     if answer.tasks != left:
                         say(f"tasks left on this node: {answer.tasks}")
                     heard_at, left = now(), answer.tasks
-                    trouble = f"the time is over, and tasks are left: {left}"
+                    trouble = f"timed out; tasks left: {left}"
                     if answer.seconds_left <= 0:
                         break
                 await asyncio.sleep(LOOK_SECONDS)

@@ -1,6 +1,6 @@
-"""Listen to events for as long as it takes: who tells them may be restarted, or another manager take over.
+"""Follow an event stream across daemon restarts and manager failover.
 
-They are asked for again then, from the last one on, and each is told once.
+After a failure the stream is requested again from the last event on, and duplicates are dropped.
 """
 
 from collections.abc import AsyncIterator, Callable
@@ -26,9 +26,10 @@ def _always(_: object) -> bool:
 async def follow_events(
     ask: Callable[[float], AsyncIterator[E]], *, since: float, now: float, is_event: Callable[[E], bool] = _always
 ) -> AsyncIterator[E]:
-    """Yield what `ask` tells from a moment on (0: from now on). Raises Unavailable when nobody answers for long.
+    """Yield the events of `ask` from `since` on (0: from now). Raises Unavailable if reconnecting fails for too long.
 
-    `is_event`: whether it is one; remarks are yielded each time they are made."""
+    Messages for which `is_event` is false are notices; they are not deduplicated.
+    """
     patience, last, told = Patience(may_be_silent=True), 0.0, set[bytes]()
     begins = since
     while True:

@@ -1,13 +1,13 @@
-"""Refuse `--host` where only this machine could be meant: pyswarmd and the runtime listen on no network."""
+"""Reject `--host` for commands that can only act on this machine: pyswarmd and the runtime have no TCP listener."""
 
 from pyswarm.cli.settings import Settings
 from pyswarm.proto.errors import FailedPrecondition
 
 
 def must_be_here(settings: Settings) -> None:
-    """Raise FailedPrecondition when the command was to act on another machine.
+    """Raise FailedPrecondition if `--host` is set.
 
-    It would act on this one instead: leave its cluster, remove its images.
+    Otherwise the command would act on the wrong machine: make this one leave its cluster, or remove its images.
     """
     if settings.host:
         machine = settings.host.rpartition(":")[0] or settings.host

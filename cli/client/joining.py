@@ -1,4 +1,4 @@
-"""Have pyswarmd join through whichever of several managers is there, now or in a while."""
+"""Join a cluster through the first reachable of several managers, retrying until a deadline."""
 
 import asyncio
 import random
@@ -12,10 +12,10 @@ from pyswarm.proto.backoff import Backoff
 from pyswarm.proto.errors import FailedPrecondition, PermissionDenied, SwarmError, Unavailable
 
 SILENCE_SECONDS = 300.0
-"""How long pyswarmd may say nothing. That of release 7de8cba is silent while it waits, for up to three minutes."""
+"""Idle timeout for pyswarmd's reply. Release 7de8cba sends nothing while it waits, for up to three minutes."""
 
 KNOCK_SECONDS = 3.0
-"""TCP asks again after one second."""
+"""Allows for a retransmitted SYN, which TCP sends after one second."""
 
 PAUSES = Backoff(first_seconds=0.5, cap_seconds=5.0)
 
@@ -23,17 +23,17 @@ _ALREADY = "This node is already part of a cluster"
 
 
 def is_node_already(error: FailedPrecondition) -> bool:
-    """Whether pyswarmd has refused `init` or `join` for that reason. All versions say it in the same words."""
+    """Whether pyswarmd refused `init` or `join` because the node is in a cluster. All versions use the same message."""
     return error.message.startswith(_ALREADY)
 
 
 def is_unknown_call(error: SwarmError) -> bool:
-    """Whether a manager has refused a call because its version has none of that name."""
+    """Whether a manager rejected a call because its version does not have that method."""
     return isinstance(error, PermissionDenied) and error.message.endswith("it is open to nobody")
 
 
 async def must_be_recent(settings: Settings) -> None:
-    """Raise FailedPrecondition when pyswarmd is that of release 7de8cba, which ignores what it does not know."""
+    """Raise FailedPrecondition if pyswarmd is release 7de8cba, which silently ignores unknown options."""
     if "labels" not in await ask(settings, "status", timeout_seconds=SILENCE_SECONDS):
         raise FailedPrecondition(
             "the pyswarmd that runs is older than this command, and does not know all of its flags",
@@ -49,16 +49,18 @@ async def join_any(
     wait_seconds: float,
     say: Callable[[str], None],
 ) -> str:
-    """Return the role that this node has joined in. An attempt that is under way when the time is over is finished.
+    """Return the role in which this node joined. An attempt that is in progress at the deadline is allowed to finish.
 
-    Raises Unavailable with the last reason of each manager, and at once what waiting would not mend: a wrong token.
+    Raises Unavailable with each manager's last error. Errors that a retry cannot fix, such as a wrong token, are raised
+    immediately.
     """
     now = asyncio.get_running_loop().time
     ends_at, rounds = now() + wait_seconds, 0
     reasons: dict[str, Unavailable] = {}
     while True:
         there = await _listening(remotes) if len(remotes) > 1 or rounds else remotes
-        # pyswarmd knows the words for one that is not there, and whether this is a node already.
+        # If none is reachable, try one anyway: pyswarmd words the error, and checks whether this node has already
+        # joined.
         for remote in there or ([] if rounds else remotes[:1]):
             try:
                 answer = await ask(settings, "join", timeout_seconds=SILENCE_SECONDS, say=say, remote=remote, **options)
@@ -81,13 +83,13 @@ def _in_vain(remotes: Sequence[str], reasons: Mapping[str, Unavailable], wait_se
     within = f" within {wait_seconds:g} s" if wait_seconds else ""
     lines = [f"  {each}: {reasons[each].message if each in reasons else 'takes no connection'}" for each in remotes]
     return Unavailable(
-        "\n".join([f"no manager has taken this node in{within}:", *lines]),
-        remedy=f"`pyswarm doctor {remotes[0]}` looks at the way there.",
+        "\n".join([f"could not join through any manager{within}:", *lines]),
+        remedy=f"Run `pyswarm doctor {remotes[0]}` to check connectivity.",
     )
 
 
 async def _listening(remotes: Sequence[str]) -> list[str]:
-    """Return those that take a connection: an attempt to join costs a process, and ten seconds where nobody answers."""
+    """Return the managers that accept a connection. A join attempt costs a process, and ten seconds if it times out."""
     found = await asyncio.gather(*map(_listens, remotes))
     return [remote for remote, listens in zip(remotes, found, strict=True) if listens]
 
@@ -96,7 +98,7 @@ async def _listens(remote: str) -> bool:
     host, _, port = remote.rpartition(":")
     with suppress(OSError, UnicodeError, OverflowError):
         async with asyncio.timeout(KNOCK_SECONDS):
-            # Machines that join ask at the port after the cluster's.
+            # Join requests go to the cluster port plus one.
             _, writer = await asyncio.open_connection(host.strip("[]"), int(port) + 1)
         writer.close()
         return True

@@ -1,4 +1,4 @@
-"""The networks of this node, which its worker keeps, and containers of one's own on any network."""
+"""Client for this node's local networks, which the worker manages, and for connecting standalone containers."""
 
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager, suppress
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from pyswarm.proto.v1.local_pb2_grpc import LocalAsyncStub, LocalNetworksAsyncStub
 
 CONNECT_SECONDS = 60.0
-"""The worker may wait for managers, and for its turn."""
+"""The worker may have to wait for the managers, and for a lock."""
 
 
 class LocalNetworksClient:
@@ -31,7 +31,7 @@ class LocalNetworksClient:
         self._containers = cast("LocalAsyncStub", local_pb2_grpc.LocalStub(channel))
 
     async def create(self, spec: NetworkSpec) -> tuple[Network, Sequence[str]]:
-        """Return the new network, and what the worker warns of."""
+        """Return the new network and the worker's warnings."""
         request = networks_pb2.CreateNetworkRequest(spec=to_message(spec, types_pb2.NetworkSpec))
         answer = await self._stub.CreateLocalNetwork(request, timeout=CALL_TIMEOUT_SECONDS)
         return from_message(answer.network, Network), tuple(answer.warnings)
@@ -57,7 +57,7 @@ class LocalNetworksClient:
         return (await self._containers.GetOwnContainer(request, timeout=CALL_TIMEOUT_SECONDS)).id
 
     async def records(self) -> pb.ListOwnContainersResponse:
-        """Return where this node's containers are on their networks."""
+        """Return the network endpoints of this node's containers."""
         request = pb.ListOwnContainersRequest(without_as_sent=True)
         return await self._containers.ListOwnContainers(request, timeout=CALL_TIMEOUT_SECONDS)
 
@@ -70,9 +70,10 @@ async def connect_local_networks(settings: Settings) -> AsyncIterator[LocalNetwo
 
 
 async def made_here(settings: Settings, names: Sequence[str] = ()) -> NetworkList:
-    """Return the networks of this node, or those that are named; none with --host. Raises NotFound.
+    """Return this node's local networks, or the named ones; none with --host. Raises NotFound.
 
-    Nothing is started on a node that never had a network, and one whose worker is away still shows the cluster's.
+    Starts no daemon on a node that never had a network. If the worker is down, the cluster's networks can still be
+    listed.
     """
     paths = settings.paths
     if settings.host:
@@ -88,7 +89,7 @@ async def made_here(settings: Settings, names: Sequence[str] = ()) -> NetworkLis
 
 
 async def found_here(settings: Settings, name: str) -> tuple[Network | None, bool]:
-    """Return the network of this node that a text may mean, and whether it is its whole name or id."""
+    """Return the local network that `name` matches, and whether it matches the full name or id."""
     with suppress(NotFound):
         for network in (await made_here(settings, [name])).networks:
             return network, name.casefold() in (network.id, network.spec.name.casefold())
@@ -96,7 +97,7 @@ async def found_here(settings: Settings, name: str) -> tuple[Network | None, boo
 
 
 async def own_id_of(settings: Settings, container: str) -> str:
-    """Return the id of the container of one's own that a text means; "" for a task's, and where no worker answers."""
+    """Return the id of the standalone container that `container` names; "" for a task, or if the worker is down."""
     if not settings.host and is_served(settings.paths.worker_socket):
         with suppress(NotFound, Unavailable):
             async with open_unix_channel(settings.paths.worker_socket) as channel:

@@ -1,4 +1,4 @@
-"""The unix sockets of this node's daemons: whether they are there, and that they are root's alone."""
+"""Check that a local daemon's unix socket exists and is accessible. The sockets are for root only."""
 
 import os
 from pathlib import Path
@@ -7,7 +7,7 @@ from pyswarm.proto.errors import PermissionDenied
 
 
 def is_served(socket: Path) -> bool:
-    """Return whether a daemon's socket is there. Raises PermissionDenied when we may not use it."""
+    """Return whether a daemon's socket exists. Raises PermissionDenied if this user cannot access it."""
     try:
         if not socket.exists():
             return False

@@ -1,4 +1,4 @@
-"""Ask the managers, before anything starts, which services need what their nodes do not have or allow."""
+"""Pre-flight check: ask the managers which services require something that their nodes lack or do not allow."""
 
 from collections.abc import Sequence
 from typing import cast
@@ -11,17 +11,16 @@ from pyswarm.proto.model.spec import ServiceSpec
 from pyswarm.proto.v1 import needs_pb2, needs_pb2_grpc, types_pb2
 
 TIMEOUT_SECONDS = 5.0
-"""The managers wait 3 s for silent nodes."""
+"""The managers wait 3 s for unresponsive nodes."""
 _FITTING_SECONDS = 30.0
 
 
 async def unmet_needs(
     control: ControlClient, specs: Sequence[ServiceSpec], *, only_volumes: bool = False
 ) -> Sequence[str]:
-    """Return warnings, and none when the managers cannot tell.
+    """Return warnings, or none if the call fails.
 
-    An older manager does not know the question. Whatever else keeps one from answering also stops the call that
-    follows, which says so.
+    An older manager does not have this method. Any other failure also affects the caller's next call, which reports it.
     """
     asked = [spec for spec in specs if _may_need(spec)]
     if not asked:
@@ -39,7 +38,7 @@ async def unmet_needs(
 async def passed_over(
     control: ControlClient, specs: Sequence[ServiceSpec]
 ) -> tuple[dict[str, tuple[str, ...]], list[str]]:
-    """Return the keys that services of a stack have to do without, by service, and warnings. Raises SwarmError."""
+    """Return the keys that will be ignored, by service, and the warnings about them. Raises SwarmError."""
     stub = cast("needs_pb2_grpc.NeedsAsyncStub", needs_pb2_grpc.NeedsStub(control.channel))
     request = needs_pb2.ListPassedOverRequest(services=[to_message(spec, types_pb2.ServiceSpec) for spec in specs])
     found = (await stub.ListPassedOver(request, timeout=_FITTING_SECONDS)).services

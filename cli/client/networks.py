@@ -1,4 +1,4 @@
-"""The managers' networks as the commands see them. A worker asks the managers that it knows, with its certificate."""
+"""Client for cluster networks. On a worker it calls the known managers with the node's certificate."""
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Mapping, Sequence
 from contextlib import asynccontextmanager, nullcontext
@@ -20,10 +20,10 @@ from pyswarm.proto.v1 import networks_pb2 as pb
 from pyswarm.proto.v1 import networks_pb2_grpc, types_pb2
 
 _NO_SUCH_METHOD = "it is open to nobody"
-"""How the gate of a manager ends its refusal of a method that its version does not have (proto/rpc/server.py)."""
+"""The end of a manager's error for a method that its version does not have (proto/rpc/server.py)."""
 
 OverChannel = Callable[[Callable[[Any], Awaitable[Any]]], Awaitable[Any]]
-"""Has a question asked over a channel to a manager."""
+"""Runs a call on a channel to a manager."""
 
 
 class NetworksClient:
@@ -36,7 +36,7 @@ class NetworksClient:
         return cls(lambda ask: ask(control.channel))
 
     async def create(self, spec: NetworkSpec) -> tuple[Network, Sequence[str]]:
-        """Return the new network, and what the managers warn of."""
+        """Return the new network and the managers' warnings."""
         answer = await self._ask("CreateNetwork", pb.CreateNetworkRequest(spec=to_message(spec, types_pb2.NetworkSpec)))
         return from_message(answer.network, Network), tuple(answer.warnings)
 
@@ -56,7 +56,7 @@ class NetworksClient:
         )
 
     async def network(self, name: str, *, with_view: bool = False) -> tuple[Network, NetworkNews]:
-        """Return the stored network of this id, name or unique id prefix, and what is on it if that is asked for."""
+        """Return the network with this id, name or unique id prefix, and with `with_view` what is attached to it."""
         _check_name(name)
         found = await self.networks([name], with_views=with_view)
         if not found.networks:
@@ -64,12 +64,12 @@ class NetworksClient:
         return found.networks[0], found.views[0] if found.views else NetworkNews()
 
     async def by_id(self, ids: Collection[str]) -> Mapping[str, Network]:
-        """Return those of these networks that are still there; without any, nobody is asked."""
+        """Return those of these networks that still exist. Makes no call if `ids` is empty."""
         stored = (await self.networks()).networks if ids else ()
         return {network.id: network for network in stored if network.id in ids}
 
     async def of_services(self, services: Sequence[Service]) -> Mapping[str, Network]:
-        """Return the networks on which the services have virtual addresses, by id."""
+        """Return the networks on which the services have virtual IPs, by id."""
         return await self.by_id({each.network_id for service in services for each in service.virtual_addresses})
 
     async def remove(self, name: str) -> None:
@@ -101,7 +101,7 @@ class NetworksClient:
 
 
 def no_such_network(name: str) -> NotFound:
-    return NotFound(f"network {name} not found", remedy="`pyswarm network ls` lists what there is.")
+    return NotFound(f"network {name} not found", remedy="Run `pyswarm network ls` to list the networks.")
 
 
 def is_in_a_cluster(settings: Settings) -> bool:
@@ -111,7 +111,7 @@ def is_in_a_cluster(settings: Settings) -> bool:
 
 @asynccontextmanager
 async def connect_networks(settings: Settings, *, from_any_node: bool = False) -> AsyncIterator[NetworksClient]:
-    """Yield a client of the managers. Raises NotAManager on a worker, unless it may be asked `from_any_node`."""
+    """Yield a client of the managers. Raises NotAManager on a worker, unless `from_any_node` is set."""
     async with connect_worker_pool(settings) if from_any_node else nullcontext() as pool:
         if pool is not None:
             yield NetworksClient(pool.call)

@@ -1,6 +1,6 @@
-"""What this node itself knows of networks: its containers, and which addresses their links have.
+"""Network state that is read from this node: its containers, and the addresses of their interfaces.
 
-The managers know the stored networks (networks.py); `bridge`, `host` and `none` are known here alone.
+The managers store cluster networks (networks.py); `bridge`, `host` and `none` are known only locally.
 """
 
 import asyncio
@@ -23,12 +23,12 @@ from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.proto.v1 import runtime_pb2_grpc
 
 LINK_SECONDS = 15.0
-"""How long a node may take to hear from the managers of a container's new link, and to make it."""
+"""How long a node may take to learn of a container's new interface from the managers and create it."""
 _LOOK_SECONDS = 0.02
 
 
 class LiveContainer(Struct, frozen=True):
-    """`address` is the one that its host name means; `built_in` is its network, unless it began on stored ones."""
+    """`address` is what its hostname resolves to. `built_in` is its built-in network, "" if it started on others."""
 
     id: str
     name: str
@@ -66,17 +66,20 @@ def _built_in_of(config: pb.ContainerConfig) -> str:
 
 
 async def until_link(container: LiveContainer, address: str, *, is_there: bool) -> None:
-    """Return once the container has the address, or has it no more; or has ended. Raises OutcomeUnknown."""
+    """Wait until the container has the address (or no longer has it), or has exited. Raises OutcomeUnknown."""
     try:
         async with asyncio.timeout(LINK_SECONDS):
-            # The kernel tells of new addresses only within the container's namespace, which a client does not enter.
+            # Poll: the kernel announces new addresses only inside the container's namespace, which the CLI does not
+            # enter.
             while (own := addresses_of(container.pid)) is not None and (address in own) != is_there:  # noqa: ASYNC110
                 await asyncio.sleep(_LOOK_SECONDS)
     except TimeoutError as error:
         state = "does not have" if is_there else "still has"
         raise OutcomeUnknown(
             f"the managers have stored it, but after {LINK_SECONDS:g} seconds {container.name} {state} {address}",
-            remedy="It is done when this node hears of it: `pyswarm info` tells whether its worker runs.",
+            remedy=(
+                "The change is applied once this node receives it. Check that its worker is running: `pyswarm info`."
+            ),
         ) from error
 
 

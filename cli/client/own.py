@@ -1,4 +1,4 @@
-"""Containers of one's own, through the socket of this node's worker, which keeps them."""
+"""Client for standalone containers, over the unix socket of the worker that manages them."""
 
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
@@ -69,7 +69,7 @@ class OwnClient:
         return await (await self.watch_for(container, "not-running"))()
 
     async def watch_for(self, container: str, condition: str) -> Callable[[], Awaitable[int]]:
-        """Return, once the worker watches, what waits for the condition and returns the exit code."""
+        """Register a wait with the worker; return a function that awaits the condition and returns the exit code."""
         request = pb.WaitOwnContainerRequest(container=container, condition=condition)
         ends = aiter(self._stub.WaitOwnContainer(request))
         await anext(ends)

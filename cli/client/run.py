@@ -1,4 +1,4 @@
-"""Where a command's coroutine meets the event loop, and the signals by which somebody ends it."""
+"""Run a command's coroutine on the event loop, and handle SIGINT, SIGTERM and SIGHUP."""
 
 import asyncio
 import signal
@@ -13,23 +13,23 @@ from pyswarm.proto.timeouts import repair_timeouts
 T = TypeVar("T")
 
 TIDYING_SECONDS = 3.0
-"""What a command may take to end once it is told to."""
+"""How long a command may take to clean up after a signal."""
 
 _ENDING = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 
 
 def run(command: Coroutine[Any, Any, T]) -> T:
-    """Run to the end and return the result; raise what it raises.
+    """Run the command to completion and return its result, or raise its exception.
 
-    Once it has tidied up (a terminal in raw mode, a file half written), an interrupt is KeyboardInterrupt, and SIGTERM
-    or SIGHUP is SystemExit with the status that a shell gives to whom they end.
+    After the command has cleaned up (a terminal in raw mode, a partly written file), SIGINT raises KeyboardInterrupt,
+    and SIGTERM or SIGHUP raises SystemExit with the shell's status of 128 plus the signal number.
     """
     repair_timeouts()
     on_main_thread = threading.current_thread() is threading.main_thread()
     try:
         return asyncio.run(_interruptible(command) if on_main_thread else command)
     except ExceptionGroup as group:
-        # People are told what failed, not that a TaskGroup was around it.
+        # Report the failure itself, not the TaskGroup around it.
         raise _first_of(group) from group
 
 
@@ -46,15 +46,15 @@ async def _interruptible(command: Coroutine[Any, Any, T]) -> T:
 
 
 class _Ending:
-    """Cancels the command at the first signal that shall end it; the second one ends the process as ever.
+    """Cancels the command on the first termination signal; a second one has its default effect.
 
-    `asyncio.run` does so for interrupts, too, but its handler does not wake a loop that has just begun to wait: Ctrl-C
-    was lost then. `number` is the signal that came, 0 if none did.
+    `asyncio.run` also does this for SIGINT, but its handler does not wake a loop that has just started to wait, so
+    Ctrl-C could be lost. `number` is the signal received, or 0.
     """
 
     def __init__(self, loop: asyncio.AbstractEventLoop, task: asyncio.Task[Any]) -> None:
         self._loop, self._task = loop, task
-        # What we were started to ignore, by `nohup` or in the background of a script, stays ignored.
+        # Signals that were ignored at startup (by `nohup`, or in a script's background job) stay ignored.
         self._numbers = [number for number in _ENDING if signal.getsignal(number) is not signal.SIG_IGN]
         self._deadlines: list[threading.Timer] = []
         self.number = 0
@@ -71,13 +71,13 @@ class _Ending:
         self._release()
 
     def _cancel(self, number: int) -> None:
-        """Called when the loop has time."""
+        """Runs on the event loop, once the loop is free."""
         self.number = number
         self._release()
         self._task.cancel()
 
     def _set_a_deadline(self, number: int, _: FrameType | None) -> None:
-        """Called at once: the loop may be kept by output that nobody reads, as in `… | less`."""
+        """Runs immediately: the loop may be blocked on output that is not being read, as in `… | less`."""
         signal.signal(number, signal.default_int_handler if number == signal.SIGINT else signal.SIG_DFL)
         deadline = threading.Timer(TIDYING_SECONDS, _end_by_force, (number,))
         deadline.daemon = True
@@ -90,7 +90,7 @@ class _Ending:
 
 
 def _end_by_force(number: int) -> None:
-    """Send the signal again, which nobody handles any more, to the thread that is kept."""
+    """Send the signal again, now without a handler, to the blocked main thread."""
     abandon_output()
     signal.pthread_kill(threading.main_thread().ident or 0, number)
 

@@ -1,1 +1,1 @@
-"""Pure: hands out published ports, subnets and addresses. When they are written, orchestrator and scheduler decide."""
+"""Allocation of published ports, subnets and IP addresses (pure). The callers decide when to store the results."""

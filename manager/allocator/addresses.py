@@ -1,9 +1,9 @@
-"""Hand out the addresses of tasks in turn, and keep the line of tasks that wait for one (pure but for itself).
+"""IP address allocation (IPAM) for tasks: round-robin, with a queue of tasks that wait for a free address (no I/O).
 
-Who holds an address, the store says, and it refuses a second holder. This table adds what the store cannot know: which
-address is next, which were given and are not written yet, and which rest since their holder went, because clients may
-still talk to them. It follows events, so an address costs the same however full its network is. A network is looked at
-when the first task wants an address of it: tasks without networks cost nothing.
+The store records who holds an address and rejects a second holder. This table adds what the store cannot know: which
+address is next, which are allocated but not yet written, and which are quarantined after release because clients may
+still send to them. It follows store events, so an allocation costs the same however full the network is. A network is
+loaded only when the first task needs an address on it, so tasks without networks cost nothing.
 """
 
 from collections import OrderedDict
@@ -21,7 +21,7 @@ from pyswarm.proto.model.objects import Network, Task
 from pyswarm.proto.model.states import TaskState
 
 RESTING_MAX: Final = 16_384
-"""An address has rested enough when so many were freed after it: a /8 need not be remembered whole."""
+"""An address leaves quarantine once this many were freed after it, so that a /8 need not be remembered in full."""
 
 
 def lacks_address(task: Task) -> bool:
@@ -30,15 +30,17 @@ def lacks_address(task: Task) -> bool:
 
 
 class _Turn:
-    """The order in which one network's addresses are given: once through all of them, then as they were freed."""
+    """The allocation order of one network's addresses: one pass through all of them, then in the order they
+    were freed.
+    """
 
     def __init__(self, seen: Snapshot, network: Network) -> None:
         self.hosts = hosts_of(network)
         self.why_full = no_address_on(network)
         self.ready: OrderedDict[str, None] = OrderedDict()
-        """Found free, and not given yet."""
+        """Free and not yet allocated."""
         self.given: dict[str, str] = {}
-        """To which task, until that has come back from the store."""
+        """Task id by address, until the write comes back from the store as an event."""
         self.resting: OrderedDict[str, None] = OrderedDict()
         self.line: OrderedDict[str, None] = OrderedDict()
         """Ids of the tasks that wait for an address."""
@@ -47,7 +49,9 @@ class _Turn:
         self._round: Iterator[int] = chain(range(start, span.stop), range(span.start, start))
 
     def _recall(self, seen: Snapshot, network: Network) -> int:
-        """Learn from the tasks that are remembered what rests; return where the leader before would have gone on."""
+        """Rebuild the quarantine from the task history; return the address at which the previous leader
+        would continue.
+        """
         span = self.hosts.span
         had = [(t, a) for t in tasks_on(seen, network.id) for a in t.addresses if number_of(a) in span]
         for _, address in sorted((task.version, address) for task, address in had if task.state.is_terminal):
@@ -60,13 +64,13 @@ class _Turn:
         self.resting.move_to_end(address)
 
     def prepare(self, seen: Snapshot, wanted: int) -> int:
-        """Have so many addresses ready, or all that are free; return how many of them there are."""
+        """Make `wanted` addresses ready, or all that are free; return how many are ready."""
         # A service or a container may have taken one since it was found.
         while taken := [address for address in islice(self.ready, wanted) if seen.holder_of(address)]:
             for address in taken:
                 del self.ready[address]
         while len(self.ready) < wanted and (address := self._next()):
-            # Events come later than views: an address may have been given before it was told free.
+            # Events lag behind snapshots: an address may be allocated again before the event that frees it arrives.
             if not seen.holder_of(address) and address not in self.given:
                 self.ready[address] = None
         return min(wanted, len(self.ready))
@@ -85,21 +89,21 @@ class _Turn:
 
 
 class AddressTable:
-    """Owned by whoever schedules, who tells it every event."""
+    """Address pools of all networks. The scheduler owns the table and passes it every store event."""
 
     def __init__(self) -> None:
         self._turns: dict[str, _Turn] = {}
         self._by_prefix: dict[int, dict[int, _Turn]] = {}
-        """The same, by how many bits their subnets have for hosts, and by the bits before those."""
+        """The same pools, by the number of host bits of their subnet and then by its prefix."""
         self._awaited: dict[str, _Turn] = {}
-        """In which line a task stands, by its id."""
+        """The pool that a task is queued for, by task id."""
         self._emptier: dict[_Turn, None] = {}
-        """Those with a line where an address may be free."""
+        """Pools that have waiting tasks and may have a free address."""
 
-    # -- what the scheduler decides
+    # -- the scheduler's decisions
 
     def room(self, seen: Snapshot, references: Sequence[NetworkReference], wanted: int) -> tuple[int, NetworkReference]:
-        """Return for how many tasks, up to `wanted`, all these networks have an address, and the one that has least."""
+        """Return how many tasks, up to `wanted`, can get an address on all these networks, and the scarcest network."""
         scarcest = references[0]
         for reference in references:
             if reference.network_id not in BUILT_IN:
@@ -109,11 +113,11 @@ class AddressTable:
         return wanted, scarcest
 
     def give(self, task: Task, network_ids: Sequence[str]) -> tuple[str, ...]:
-        """Return the addresses of one of the tasks that `room` was found for."""
+        """Allocate the addresses of one task. `available` must have counted it."""
         return tuple([self._turns[id].give(task.id) for id in network_ids])
 
     def refuse(self, seen: Snapshot, reference: NetworkReference, tasks: Sequence[Task]) -> str:
-        """Put tasks in line for a network that has no room; return why they wait."""
+        """Queue tasks for a network that is full; return the message that explains why they wait."""
         turn = self._turn(seen, reference.network_id)
         if turn is None:
             return f"network {reference.network_name} was removed"
@@ -124,7 +128,7 @@ class AddressTable:
         return turn.why_full
 
     def take_back(self, task: Task) -> None:
-        """The addresses that the task was to have were not written."""
+        """Free the addresses that were allocated for a task but not written."""
         self._settle(task)
         self._free(task.addresses)
 
@@ -133,14 +137,14 @@ class AddressTable:
 
     @property
     def has_news(self) -> bool:
-        """Whether `next_in_line` may have somebody."""
+        """Whether `dequeue_ready` may return a task."""
         return bool(self._emptier)
 
     def next_in_line(self, seen: Snapshot) -> list[str]:
-        """Take as many tasks out of the lines as addresses have become free, and return their ids."""
+        """Dequeue as many tasks as there are freed addresses, and return their ids."""
         ids: list[str] = []
         for turn in list(self._emptier):
-            # It stays news until the addresses are gone: those who are let in may find no node.
+            # The pool stays marked until the addresses are used up, because the dequeued tasks may find no node.
             following = list(islice(turn.line, turn.prepare(seen, len(turn.line))))
             if not following:
                 del self._emptier[turn]
@@ -149,10 +153,10 @@ class AddressTable:
             self._leave_line(id)
         return ids
 
-    # -- what the store says
+    # -- store events
 
     def task_changed(self, old: Task | None, new: Task | None) -> None:
-        """Take one step of a task, either side None when it was created or deleted."""
+        """Apply a change of a task. `old` is None for a creation, `new` for a deletion."""
         if not self._turns:
             return
         task = new or old
@@ -164,7 +168,7 @@ class AddressTable:
             self._free(addresses_held(old))
 
     def other_changed(self, event: Event) -> None:
-        """Take one step of a network, a service or an attachment."""
+        """Apply a change of a network, a service or an attachment."""
         claims = KIND_NAMED[event.kind].claims
         if not self._turns or claims is None:
             return
@@ -177,7 +181,7 @@ class AddressTable:
             if self._by_prefix[bits].get(prefix) is turn:
                 del self._by_prefix[bits][prefix]
 
-    # -- within
+    # -- internals
 
     def _turn(self, seen: Snapshot, network_id: str) -> _Turn | None:
         network = seen.find(Network, network_id)
@@ -191,7 +195,9 @@ class AddressTable:
         return turn
 
     def _turns_of(self, address: str) -> list[_Turn]:
-        """Return the turn that gives an address: two, while the end of a network before it is still to be told."""
+        """Return the pools that contain an address: two, while the deletion event of an earlier network is
+        outstanding.
+        """
         number = number_of(address)
         found = (turns.get(number >> bits) for bits, turns in self._by_prefix.items())
         return [t for t in found if t is not None and number in t.hosts.span and number not in t.hosts.reserved]

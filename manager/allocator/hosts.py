@@ -1,4 +1,4 @@
-"""The addresses of one network that may be handed out, as numbers (pure)."""
+"""The allocatable host addresses of a network, as integers (pure)."""
 
 from collections.abc import Iterator
 from functools import lru_cache
@@ -14,14 +14,14 @@ from pyswarm.proto.model.objects import Network
 NETWORKS_KEPT: Final = 8_192
 
 UPPER_TRIES: Final = 8
-"""So many addresses of the upper half are tried, before all others: tasks get theirs from below."""
+"""How many addresses of the upper half are tried before all others. Tasks are allocated from the lower end."""
 
 NO_ADDRESS: Final = "no address is left on network"
 MAKE_ROOM: Final = "Scale a service on it down, or move services to a larger one: `pyswarm network create --subnet …`."
 
 
 class Hosts(NamedTuple):
-    """Those of `span` but for the `reserved`: the gateway and the auxiliary addresses."""
+    """The addresses in `span` except the `reserved` ones: the gateway and the auxiliary addresses."""
 
     span: range
     reserved: frozenset[int]
@@ -55,10 +55,10 @@ def number_of(address: str) -> int:
 
 
 def address_for(seen: Snapshot, network: Network, name: str) -> str:
-    """Return a free address for what is called `name`, "" when the network is full.
+    """Return a free address for the object called `name`, or "" if the network is full.
 
-    The search begins at a place in the upper half that follows from the name. So what is made again gets the address
-    that its clients remember, and what is new hardly ever the one of another that has just gone.
+    The search starts in the upper half, at a position derived from the name. A recreated object thus gets the address
+    that its clients remember, and a new one rarely gets the address of an object that was just removed.
     """
     span, reserved = hosts_of(network)
     seed = crc32(name.casefold().encode())

@@ -1,7 +1,7 @@
-"""Give services their published ports, and refuse those that are taken (pure).
+"""Allocate the published ports of services, and reject ports that are in use (pure).
 
-A port that is published in ingress mode belongs to one service in the whole cluster. In host mode it belongs to one
-task per node, which the scheduler sees to; only an ingress port of the same number stands against it.
+A port published in ingress mode belongs to one service in the whole cluster. In host mode it belongs to one task per
+node, which the scheduler enforces; here it conflicts only with an ingress port of the same number.
 """
 
 from collections.abc import Iterator
@@ -17,7 +17,7 @@ from pyswarm.proto.model.spec import PortConfig, ServiceSpec
 from pyswarm.proto.model.states import PublishMode
 
 DYNAMIC_PORTS = range(30000, 32768)
-"""Where published ports that were not chosen come from (SwarmKit portallocator.go)."""
+"""The range for automatically assigned published ports (SwarmKit portallocator.go)."""
 
 
 def check_ports(seen: Snapshot, spec: ServiceSpec, service_id: str) -> None:
@@ -48,7 +48,7 @@ def allocate_ports(seen: Snapshot, spec: ServiceSpec, service: Service | None) -
     before = service.ports if service is not None else ()
     own = {(p.target_port, p.protocol): p.published_port for p in before}
     used = {(p.published_port, p.protocol) for p in spec.endpoint_spec.ports if p.published_port}
-    # Nor one that another port of the service may keep.
+    # Also avoid ports that another port entry of the service may keep.
     held = {(p.published_port, p.protocol) for p in before}
     free: dict[str, Iterator[int]] = {}
     ports = []
@@ -75,5 +75,5 @@ def _free_numbers(seen: Snapshot, protocol: str, service_id: str) -> Iterator[in
 
 
 def _is_held(seen: Snapshot, port: str, but_for: str) -> bool:
-    """Whether a service other than `but_for` publishes a port."""
+    """Whether a service other than `except_id` publishes a port."""
     return any(id != but_for for id in seen.ids_by(Service, "port", port))

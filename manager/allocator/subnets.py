@@ -1,7 +1,8 @@
-"""Give new networks their subnets: those that were named, or the lowest free ones of the cluster's pools (pure).
+"""Allocate subnets for new networks: the requested ones, or the lowest free ones of the cluster's address pools (pure).
 
-A container cannot reach what lies in the subnet of one of its networks, so a subnet that a node has a route to is
-passed over. No two networks overlap, going ones included: an address alone says which network it is of.
+A container cannot reach outside hosts whose addresses lie in the subnet of one of its networks, so subnets that a node
+has a route to are skipped. No two networks overlap, including those being removed, so an address alone identifies its
+network.
 """
 
 from bisect import bisect_left, insort
@@ -21,7 +22,7 @@ from pyswarm.proto.model.objects import Network
 from pyswarm.proto.model.spec import ClusterSpec
 
 FIRST_VNI: Final = 4097
-"""Docker gives 4096 to its ingress network, and counts on."""
+"""Docker gives 4096 to its ingress network and counts up from there."""
 
 TEXTS_KEPT: Final = 16_384
 
@@ -30,7 +31,7 @@ _IPV6: Final = 1 << 128
 
 
 class _Span(NamedTuple):
-    """Addresses from `first` to `last`, and who has them."""
+    """The addresses from `first` to `last`, and a description of their owner."""
 
     first: int
     last: int
@@ -63,7 +64,7 @@ class Allotment(NamedTuple):
 
 
 class Subnets:
-    """What is free in one view, less what was allotted since: one decision may make many networks."""
+    """Tracks what is free in one snapshot, minus what was allocated since: one decision may create many networks."""
 
     def __init__(self, seen: Snapshot) -> None:
         self._seen = seen
@@ -89,9 +90,10 @@ class Subnets:
             self._taken.add(span)
 
     def allot(self, spec: NetworkSpec) -> Allotment:
-        """Return the subnets of a network whose named ones are reserved.
+        """Return the subnets of a network. The subnets that `spec` names must have been reserved.
 
-        Raises ResourceExhausted when the pools are used up, InvalidArgument when its two subnets do not go together.
+        Raises ResourceExhausted if the pools are used up, and InvalidArgument if the IPv6 subnet is smaller than the
+        IPv4 one.
         """
         named = {subnet.version: (subnet, each) for each in spec.subnets if (subnet := parse_subnet(each.subnet))}
         subnet, wish = named.get(4) or (self._choose(self._free, spec), Subnet())
@@ -102,7 +104,7 @@ class Subnets:
             if subnet6.num_addresses < subnet.num_addresses:
                 raise InvalidArgument(
                     f"network {spec.name}: {subnet6} has fewer addresses than {subnet}, and each needs one of it",
-                    remedy="Give a larger subnet for IPv6: /64 is usual.",
+                    remedy="Use a larger IPv6 subnet, such as a /64.",
                 )
             subnets.append(Subnet(str(subnet6), gateway=twin_of(gateway, subnet=str(subnet), subnet6=str(subnet6))))
         return Allotment(tuple(subnets), next(self._vnis), self._warnings(spec, subnet))
@@ -127,8 +129,9 @@ class Subnets:
         return subnet
 
     def _best_first(self) -> Iterator[AnySubnet]:
-        """Yield free subnets that no node has a route to; then those under a route to a whole pool, as a company's
-        network has it; and last those in which nodes have addresses or neighbours."""
+        """Yield free subnets in order of preference: those that no node has a route to; those covered only by a route
+        to a whole pool, as in a corporate network; and last those in which nodes have addresses or neighbours.
+        """
         for pool in self._pools:
             yield from self._free_in(pool, self._size, self._routed)
         for pool in self._pools:
@@ -184,7 +187,7 @@ def _span(subnet: AnySubnet, told: str = "") -> _Span:
 
 @lru_cache(maxsize=TEXTS_KEPT)
 def _read(text: str) -> AnySubnet | None:
-    """Return None for what is neither a subnet nor an address: nodes may say anything."""
+    """Return None if `text` is neither a subnet nor an address: nodes may report anything."""
     try:
         return ip_network(text, strict=False)
     except ValueError:

@@ -1,4 +1,4 @@
-"""Which networks there are, and who is on one (pure)."""
+"""Queries for existing networks and the tasks and containers attached to them (pure)."""
 
 from collections.abc import Iterator
 
@@ -11,7 +11,7 @@ from pyswarm.proto.model.states import TaskState
 
 
 def present_networks(seen: Snapshot) -> Iterator[Network]:
-    """Yield the networks that people know of, by id: not those that are going."""
+    """Yield the networks that users can see, ordered by id: all but those being removed."""
     return (network for network in seen.all(Network) if not network.is_going)
 
 
@@ -30,15 +30,15 @@ def tasks_on(seen: Snapshot, network_id: str) -> Iterator[Task]:
 
 
 def live_tasks_on(seen: Snapshot, network_id: str) -> Iterator[Task]:
-    """Yield the tasks that are on the network to stay, by their revision or connected by hand."""
+    """Yield the live tasks on the network, whether attached by their revision or by `network connect`."""
     connected = (seen.task(each.container_id) for each in seen.found_by(Attachment, "network", network_id))
     for tasks in (connected, tasks_on(seen, network_id)):
-        # Those of a service that was removed are about to be told to stop.
+        # The tasks of a removed service are about to be stopped.
         yield from (t for t in tasks if t is not None and t.is_live and seen.service(t.service_id) is not None)
 
 
 def own_containers_on(seen: Snapshot, network_id: str) -> list[Attachment]:
-    """Return the places of containers of one's own on the network, but for those whose node is lost."""
+    """Return the attachments of standalone containers to the network, except those on lost nodes."""
     places = seen.found_by(Attachment, "network", network_id)
     return [each for each in places if is_own_id(each.container_id) and not is_lost(seen.node(each.node_id))]
 

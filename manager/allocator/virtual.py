@@ -1,4 +1,4 @@
-"""Give a service its virtual address on each of its networks (pure)."""
+"""Allocate a service's virtual IP on each of its networks (pure)."""
 
 from pyswarm.manager.allocator.hosts import MAKE_ROOM, address_for, no_address_on
 from pyswarm.manager.allocator.users import networks_of
@@ -10,7 +10,7 @@ from pyswarm.proto.model.spec import ServiceSpec
 
 
 def allocate_virtual(seen: Snapshot, spec: ServiceSpec, service: Service | None) -> tuple[VirtualAddress, ...]:
-    """Return the virtual addresses of a service with `spec`: it keeps those that it has on the same networks.
+    """Return the virtual IPs of a service with `spec`. It keeps those that it already has on the same networks.
 
     Raises ResourceExhausted when a network is full.
     """

@@ -1,1 +1,1 @@
-"""Thin servicers (who is it, decode, call, encode) and forwarding to the leader. Decisions do not belong here."""
+"""Thin gRPC servicers (authenticate, decode, call, encode) and leader forwarding. Decisions do not belong here."""

@@ -1,7 +1,7 @@
-"""The CA's services: bootstrap (anonymous, with a join token), renewal (with a certificate), and for administrators.
+"""CA servicers: bootstrap (anonymous, with a join token), renewal (with a certificate), and administrator certificates.
 
-Every node has a worker's certificate, and its agent shows it. A manager has one of its own besides: its daemon asks for
-it and keeps it (manager/member/certificate.py). So the first lies on the disk of a locked manager, the second does not.
+Every node has a worker certificate, which its agent presents. A manager also has a manager certificate, which its
+daemon requests and stores (manager/member/certificate.py). On a locked manager, only the first is readable on disk.
 """
 
 from collections.abc import Callable
@@ -46,11 +46,11 @@ from pyswarm.proto.v1 import ca_pb2_grpc
 log = get_logger(__name__)
 
 ADMINISTRATOR_SECONDS = 24 * 3600.0
-"""How long an administrator's certificate lasts: longer than whatever a command follows."""
+"""Lifetime of an administrator certificate: longer than any command that follows a stream."""
 
 
 class _Issuer:
-    """What the services have in common: they sign a request for an identity the store vouches for."""
+    """Base class of the CA servicers: signs a CSR for an identity that is verified against the store."""
 
     def __init__(
         self,
@@ -71,7 +71,7 @@ class _Issuer:
     def _cluster(self) -> Cluster:
         cluster = self._store.view.cluster
         if cluster is None:
-            raise NoLeader("the cluster is still being made", remedy="Try again in a moment.")
+            raise NoLeader("the cluster is still being initialized", remedy="Try again in a moment.")
         return cluster
 
     def _issue(
@@ -97,7 +97,7 @@ class _Issuer:
         return certificate_to_pem(certificate)
 
     async def renew(self, request: pb.RenewNodeCertificateRequest, caller: Caller) -> pb.RenewNodeCertificateResponse:
-        """Certify a key for the node that `caller` has proved to be. Raises SwarmError."""
+        """Issue a new certificate to the authenticated node `caller`. Raises SwarmError."""
         self._check_time()
         cluster = self._cluster()
         now = self._clock.now()
@@ -105,7 +105,7 @@ class _Issuer:
             role = certified_role(
                 certified_node(self._store.view, caller.node_id), Role(request.role), shown=caller.role
             )
-            # A manager that was deposed without knowing it must not certify a role that was taken away meanwhile.
+            # A deposed leader that has not noticed yet must not certify a role that has since been revoked.
             await self._writer.update(lambda seen: renewal(seen, caller, role, now=now))
         except PermissionDenied as error:
             log.warning("certificate refused", node=caller.node_id, reason=error.message, peer=caller.peer)
@@ -120,7 +120,7 @@ class _Issuer:
 
 
 class BootstrapServicer(_Issuer, ca_pb2_grpc.BootstrapServicer):
-    """For machines that have no certificate which they could show."""
+    """Serves machines that have no valid certificate."""
 
     async def GetRootCertificate(
         self, request: pb.GetRootCertificateRequest, context: Any
@@ -133,7 +133,7 @@ class BootstrapServicer(_Issuer, ca_pb2_grpc.BootstrapServicer):
     ) -> pb.IssueNodeCertificateResponse:
         cluster = self._cluster()
         now = self._clock.now()
-        # The token comes first: a stranger learns nothing else.
+        # Check the token first, so that an unauthenticated caller learns nothing else.
         role = self._role(cluster, request.token)
         check_clock(request.client_time, now=now, expiry_seconds=cluster.spec.node_cert_expiry_seconds)
         description = description_in(request)
@@ -148,7 +148,7 @@ class BootstrapServicer(_Issuer, ca_pb2_grpc.BootstrapServicer):
         )
 
         def admit(seen: Snapshot) -> Plan:
-            # The token is judged again inside the write: it may have been rotated meanwhile.
+            # Validate the token again inside the write: it may have been rotated meanwhile.
             current = seen.cluster
             assert current is not None
             self._role(current, request.token)
@@ -189,7 +189,7 @@ class BootstrapServicer(_Issuer, ca_pb2_grpc.BootstrapServicer):
 
 
 class CAServicer(_Issuer, ca_pb2_grpc.CAServicer):
-    """For nodes: a new certificate for a role that they have."""
+    """Renews a node's certificate for a role that the node holds."""
 
     async def RenewNodeCertificate(
         self, request: pb.RenewNodeCertificateRequest, context: Any
@@ -198,7 +198,7 @@ class CAServicer(_Issuer, ca_pb2_grpc.CAServicer):
 
 
 class LocalCAServicer(_Issuer, ca_pb2_grpc.LocalCAServicer):
-    """For the administrator of this manager's machine, who asks another manager (`pyswarm --host`)."""
+    """Issues certificates to this host's administrator, for calling another manager (`pyswarm --host`)."""
 
     def __init__(self, *, node_id: str, **parts: Any) -> None:
         """`node_id` is this manager's."""

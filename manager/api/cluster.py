@@ -1,4 +1,4 @@
-"""The part of the Control service about the cluster as a whole: its settings, join tokens and unlock key."""
+"""Cluster methods of the Control service: settings, join tokens and the unlock key."""
 
 from typing import Any
 

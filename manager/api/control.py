@@ -1,8 +1,8 @@
-"""The Control service: what people and tools ask of the cluster.
+"""The Control service: the cluster API for users and tools.
 
-Only decodes, asks a pure function what to change, has it written, and encodes. Reads go through a read
-barrier, so they see every write acknowledged before them. All methods but `Watch` and `GetInfo` run on the
-leader; `proto/rpc/forward.py` brings them there.
+Each method decodes the request, calls a pure function for a plan, writes it, and encodes the response. Reads go through
+a read barrier, so they see every write acknowledged before them. All methods except `Watch` and `GetInfo` run on the
+leader; `proto/rpc/forward.py` forwards them.
 """
 
 import asyncio
@@ -71,7 +71,7 @@ class ControlServicer(
     # -- this manager
 
     async def GetInfo(self, request: pb.GetInfoRequest, context: Any) -> pb.Info:
-        """What this manager knows of itself and its cluster, without asking the others: answers without a quorum."""
+        """Return this manager's local view of itself and the cluster. Works without a quorum."""
         seen, leadership = self._store.view, self._consensus.leadership
         leader = leadership.leader
         return pb.Info(
@@ -91,7 +91,7 @@ class ControlServicer(
 
     async def ListNodes(self, request: pb.ListNodesRequest, context: Any) -> Any:
         seen = await self._read()
-        # Each name is looked for among all nodes: nothing to keep the event loop waiting for.
+        # Each name is matched against all nodes, which is too slow for the event loop.
         found = await asyncio.to_thread(find_nodes, seen, [*request.ids, *request.id_prefixes])
         members = self._consensus.members()
         return await encode_in_turns(
@@ -99,7 +99,7 @@ class ControlServicer(
         )
 
     def _node_message(self, node: Node, members: Sequence[Member]) -> types_pb2.Node:
-        """Return the node with its manager status completed by what consensus observes now."""
+        """Encode the node, with its manager status filled in from the current Raft state."""
         return self._encoded.of(with_reachability(node, members, self._consensus))
 
     async def UpdateNode(self, request: pb.UpdateNodeRequest, context: Any) -> types_pb2.Node:
@@ -114,7 +114,7 @@ class ControlServicer(
             others: tuple[Change, ...] = ()
             if node.spec.role is Role.MANAGER and spec.role is Role.WORKER:
                 check_demotion(seen, node.id, reachable)
-                # Of two demotions at once, the later one is judged by what the earlier one leaves.
+                # Of two concurrent demotions, the later one is validated against the result of the earlier one.
                 others = tuple(Expect("node", m.id, m.version) for m in seen.managers() if m.id != node.id)
             is_same = node.spec.availability is spec.availability
             since = node.availability_since if is_same else self._clock.now()
@@ -168,7 +168,7 @@ class ControlServicer(
 
         async with self._one_by_one(request.rollback or decide.depends_on_others(spec)):
             version, plan = await self._writer.update(update)
-        # Without a change, it is as it was found just now.
+        # If nothing changed, return the service as currently stored.
         written = plan.written(Service, version) or one_service(self._store.view, request.id)
         return to_message(written, types_pb2.Service)
 
@@ -186,11 +186,11 @@ class ControlServicer(
         services = find_services(seen, request.ids)
         for service in services if request.ids else ():
             check_can_be_rebalanced(service)
-        # It tries every move on the table of all nodes: nothing to keep the event loop waiting for.
+        # Rebalancing tries every move against all nodes, which is too slow for the event loop.
         plan, moves = await asyncio.to_thread(rebalance, seen, services, now=self._clock.now())
         if not request.dry_run:
             outcome = await self._writer.write_batch(plan.changes)
-            # Tasks that changed meanwhile stay as they are: they move, or have ended, for another reason.
+            # Skip tasks that changed meanwhile: they are already moving, or have ended, for another reason.
             left = {c.object.id for part in outcome.overtaken for c in part.changes if isinstance(c, Update)}
             moves = tuple(move for move in moves if move.task.id not in left)
         return pb.RebalanceServicesResponse(moves=[_move_message(seen, move) for move in moves], version=seen.version)
@@ -200,7 +200,7 @@ class ControlServicer(
     async def Explain(self, request: pb.ExplainRequest, context: Any) -> pb.Explanation:
         seen = await self._read()
         commits = [(commit.version, commit.events) for commit in self._store.history()]
-        # It walks over all nodes and tasks: nothing to keep the event loop waiting for.
+        # This scans all nodes and tasks, which is too slow for the event loop.
         found = await asyncio.to_thread(explain, seen, request.name, commits)
         return explanation_message(found, seen.version)
 
@@ -215,13 +215,13 @@ class ControlServicer(
         )
         log.info("backup taken", version=version)
         yield pb.BackupMessage(facts=facts)
-        # All tasks are put in order first: nothing to keep the event loop waiting for.
+        # All tasks are sorted first, which is too slow for the event loop.
         thread = ThreadPoolExecutor(1, thread_name_prefix="backup")
         try:
             while (piece := await asyncio.get_running_loop().run_in_executor(thread, next, pieces, None)) is not None:
                 yield pb.BackupMessage(piece=piece)
         finally:
-            # Nor is freeing the view of a backup that is given up. The thread may still be at the next piece.
+            # Free an abandoned backup's snapshot off the loop too. The thread may still be producing the next chunk.
             thread.submit(pieces.close)
             thread.shutdown(wait=False)
 

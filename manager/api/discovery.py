@@ -1,4 +1,4 @@
-"""The Discovery service: Control's lists of services, tasks and nodes for workers, cut down by public.py."""
+"""The Discovery service: service, task and node lists for workers, redacted by public.py."""
 
 import asyncio
 from collections import Counter
@@ -23,10 +23,10 @@ from pyswarm.proto.v1 import control_pb2 as pb
 from pyswarm.proto.v1 import control_pb2_grpc, types_pb2
 
 AT_ONCE: Final = 2
-"""Lists that are made for workers at one time: a leader's threads and memory are for its own work first."""
+"""Limits concurrent listings for workers, to save the leader's threads and memory for its own work."""
 
 CALLS_OF_A_NODE_MAX: Final = 16
-"""Under way or waiting, so that no node keeps the others out."""
+"""Calls running or queued per node, so that one node cannot starve the others."""
 
 
 class DiscoveryServicer(control_pb2_grpc.DiscoveryServicer):
@@ -62,12 +62,12 @@ class DiscoveryServicer(control_pb2_grpc.DiscoveryServicer):
 
     @asynccontextmanager
     async def _reading(self) -> AsyncIterator[Snapshot]:
-        """Yield the view when it is the caller's turn. Raises PermissionDenied, ResourceExhausted."""
+        """Yield a snapshot once a listing slot is free. Raises PermissionDenied, ResourceExhausted."""
         node = current_caller().node_id
         if self._calls[node] >= CALLS_OF_A_NODE_MAX:
             raise ResourceExhausted(
-                f"this node has {CALLS_OF_A_NODE_MAX} questions about the cluster under way",
-                remedy="Ask fewer at once.",
+                f"this node already has {CALLS_OF_A_NODE_MAX} cluster queries in progress",
+                remedy="Send fewer requests concurrently.",
             )
         self._calls[node] += 1
         try:
@@ -84,11 +84,11 @@ class DiscoveryServicer(control_pb2_grpc.DiscoveryServicer):
 
 def _check_open(seen: Snapshot) -> None:
     cluster = the_cluster(seen)
-    # Until then nobody could turn it off.
+    # In an older format, the administrator could not turn worker reads off.
     if cluster.format < SINCE["ClusterSpec.hidden_from_workers"]:
-        raise PermissionDenied("workers are not told of services yet", remedy="Upgrade all managers first.")
+        raise PermissionDenied("workers cannot list services yet", remedy="Upgrade all managers first.")
     if cluster.spec.hidden_from_workers:
         raise PermissionDenied(
-            "workers are not told of services in this cluster",
+            "workers are not allowed to list services in this cluster",
             remedy="`pyswarm update --worker-reads=true` on a manager allows it.",
         )

@@ -1,4 +1,4 @@
-"""Messages of nodes, kept for the next who asks: there are thousands of nodes, and they seldom change."""
+"""Cache of encoded node messages: there are thousands of nodes, and they seldom change."""
 
 from pyswarm.proto.codec.messages import to_message
 from pyswarm.proto.model.objects import Node
@@ -8,13 +8,13 @@ NODES_KEPT = 10_000
 
 
 class EncodedNodes:
-    """Used on one event loop. The messages are not to be changed."""
+    """Used on one event loop. Callers must not modify the returned messages."""
 
     def __init__(self) -> None:
         self._kept: dict[str, tuple[Node, types_pb2.Node]] = {}
 
     def of(self, node: Node) -> types_pb2.Node:
-        """Return the message of a node as it is, made anew when it is another object than last time."""
+        """Return the node's message, encoding it again unless `node` is the same object as last time."""
         kept = self._kept.get(node.id)
         if kept is not None and kept[0] is node:
             return kept[1]

@@ -1,4 +1,4 @@
-"""Control.Events: what happened as far as this manager remembers, and what happens, for people who follow."""
+"""Control.Events: replay the events in this manager's history, then stream new ones."""
 
 import asyncio
 from collections.abc import AsyncIterator
@@ -13,12 +13,12 @@ QUEUE_LIMIT = 16_384
 
 
 async def tell_events(store: Store, request: pb.EventsRequest, clock: Clock) -> AsyncIterator[pb.ClusterEvent]:
-    """Yield a message without a type, whose moment is since when this manager remembers, then one per event.
+    """Yield one untyped message with the start time of this manager's history, then one message per event.
 
-    Ends by itself when `until` is a moment of the past.
+    The stream ends by itself if `until` is in the past.
 
     Raises:
-        InvalidArgument: the request names a kind that there is not.
+        InvalidArgument: the request names an unknown kind.
         Overrun: the caller does not keep up.
     """
     unknown = sorted(set(request.kinds) - set(KINDS))
@@ -31,26 +31,26 @@ async def tell_events(store: Store, request: pb.EventsRequest, clock: Clock) -> 
         yield pb.ClusterEvent(at=remembered_since)
         while not ends_now or subscription.waiting:
             commit = await anext(subscription)
-            await asyncio.sleep(0)  # thousands may be remembered, and nobody told of any
+            await asyncio.sleep(0)  # yield to the loop: thousands of commits may all be filtered out
             for message in _messages(commit, kinds):
                 if message.at >= request.since and not 0 < request.until < message.at:
                     yield message
 
 
 def _follow(store: Store, *, from_the_past: bool) -> tuple[float, Subscription]:
-    """Return since when the manager remembers, and a subscription from then or from now on."""
+    """Return the start time of the history, and a subscription from then or from now on."""
     while from_the_past and (commits := store.history()):
         oldest = min((at for event in commits[0].events if (at := event.object.updated_at)), default=0.0)
         try:
             return oldest, store.watch_after(commits[0].version - 1, limit=QUEUE_LIMIT)
         except VersionTooOld:
-            continue  # it was dropped in this moment
+            continue  # the oldest commit was just evicted
     _, subscription = store.view_and_watch(limit=QUEUE_LIMIT)
     return 0.0, subscription
 
 
 def _messages(commit: Commit, kinds: set[str]) -> list[pb.ClusterEvent]:
-    """Return the events of a commit. One that only deletes stores no moment: that of its applying is told."""
+    """Return a commit's events. A commit that only deletes has no stored timestamp, so its apply time is used."""
     moments = [event.object.updated_at for event in commit.events if event.action != "delete"]
     at = max(moments, default=0.0) or commit.applied_at
     return [

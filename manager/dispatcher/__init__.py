@@ -1,1 +1,1 @@
-"""What a node must hold, what it reports, whether it is alive: pure here; `serving/` speaks with the agents."""
+"""Dispatcher: node assignments, status reports and heartbeats. The logic here is pure; `serving/` talks to agents."""

@@ -1,7 +1,7 @@
-"""What a node must hold, and how that differs from what it was told last (pure).
+"""Compute a node's assignment set, and its difference from the set that was last sent (pure).
 
-A task is assigned from ASSIGNED on, until it is deleted from the store. What the agent itself reports (its status)
-is no difference: only what managers decide is sent.
+A task is assigned from the state ASSIGNED until it is deleted from the store. Only the managers' decisions are sent: a
+change in the status that the agent itself reports is not a difference.
 """
 
 from collections.abc import Collection, Mapping
@@ -19,7 +19,7 @@ from pyswarm.proto.model.states import TaskState
 
 
 class Assigned(Struct, frozen=True):
-    """A task with the revision that says what to run; `in_place` are the ids of files that replace the revision's."""
+    """A task with the revision that defines what to run. `in_place`: the ids of files that replace the revision's."""
 
     task: Task
     revision: Revision
@@ -27,15 +27,15 @@ class Assigned(Struct, frozen=True):
 
 
 class Needed(Struct, frozen=True):
-    """Something that tasks need on their node besides their own assignment, and that is told once for all of them.
+    """Something that tasks need on their node besides their assignment. It is sent once for all of them.
 
-    `held` is a secret or config; for a volume the name of the service whose data is in it; for an image its message.
+    `held` is a secret or config; for a volume, the name of the service whose data it holds; for an image, its message.
 
-    It is told again when its version is another one. Secrets and configs have none: what one holds never changes.
+    It is sent again when its version changes. Secrets and configs have no version because they are immutable.
     """
 
     kind: str
-    """The member of `Assignment` in dispatcher.proto that it is told as."""
+    """The field of `Assignment` in dispatcher.proto that carries it."""
     id: str
     held: Secret | Config | str | bytes
     version: int = 0
@@ -46,8 +46,9 @@ Needs = Mapping[tuple[str, str], Needed]
 
 
 class Difference(Struct, frozen=True):
-    """`update` holds new and changed assignments, `remove` the ids of tasks to forget; the same for what tasks need,
-    by kind and id. All sorted."""
+    """`update` holds new and changed assignments, and `remove` the ids of tasks to forget. `needs` and `remove_needs`
+    are the same for dependencies, by kind and id. All are sorted.
+    """
 
     update: tuple[Assigned, ...]
     remove: tuple[str, ...]
@@ -62,14 +63,14 @@ NO_DIFFERENCE = Difference((), ())
 
 
 class Assignments(Struct, frozen=True):
-    """What one node must hold: tasks by id, and what those need that may still start."""
+    """One node's assignment set: tasks by id, and the dependencies of those that may still start."""
 
     tasks: Mapping[str, Assigned] = {}
     needs: Needs = {}
 
 
 def is_told(event: Event) -> bool:
-    """Whether an event of a task may change what its node must hold. Most events are what the node itself reported."""
+    """Whether a task event may change its node's assignments. Most events only record the node's own reports."""
     old, new = event.old, event.object
     if not isinstance(old, Task) or not isinstance(new, Task) or event.action != "update":
         return True
@@ -91,10 +92,10 @@ def assignments_of(
     told: Assignments = Assignments(),  # noqa: B008 - immutable
     held: Collection[str] = (),
 ) -> Assignments:
-    """Return the assignment set of a node: only its own tasks, never another's.
+    """Return the assignment set of a node: only its own tasks, never another node's.
 
-    `told` is an earlier one: most of its tasks have not changed since, and are not looked at again. `held` are the
-    ids of tasks that are to stop and shall not hear of it yet (release.py).
+    `sent` is an earlier set; tasks that have not changed since are reused from it. `held` are the ids of tasks that are
+    to stop, but whose stop must not be sent yet (release.py).
     """
     found = {}
     needs: dict[tuple[str, str], Needed] = {}
@@ -106,7 +107,7 @@ def assignments_of(
             continue
         if not _is_assigned(task):
             continue
-        # Dead tasks with a place in the history stay known, so that the agent keeps what belongs to them.
+        # Dead tasks in the task history stay assigned, so that the agent keeps their resources.
         revision = seen.revision_of(task)
         if revision is not None:
             assigned = _with_files(seen, task, revision)
@@ -152,7 +153,7 @@ def replaces_in_place(event: Event) -> bool:
 
 
 def _needs_of(seen: Snapshot, container: ContainerSpec) -> dict[tuple[str, str], Needed]:
-    """Return what the container needs. One that was removed is left out: the agent says that it is missing."""
+    """Return the container's secrets and configs. A removed one is left out, and the agent reports it as missing."""
     payloads: list[Secret | Config | None] = [seen.secret(r.secret_id) for r in container.secrets]
     payloads += [seen.config(r.config_id) for r in container.configs]
     needed = [Needed("payload", payload.id, payload) for payload in payloads if payload is not None]
@@ -160,7 +161,7 @@ def _needs_of(seen: Snapshot, container: ContainerSpec) -> dict[tuple[str, str],
 
 
 def difference(old: Assignments, new: Assignments) -> Difference:
-    """Return what to tell a node that was told `old`."""
+    """Return what to send to a node that was last sent `old`."""
     told, now = old.tasks, new.tasks
     news = [id for id, found in now.items() if (before := told.get(id)) is not found and _is_news(before, found)]
     return Difference(

@@ -1,8 +1,8 @@
-"""What managers keep of what a node says of its way to the others, and of its troubles there (pure).
+"""Validate the data path settings and network problems that a node reports, before managers store them (pure).
 
-A node's address, MTU and key are handed to other nodes, which put them into their kernels. So only what is well formed
-is kept, in its usual spelling. A node that says nonsense keeps its session and its tasks, and `lacks` says why it gets
-none with networks.
+A node's address, MTU and key are passed to other nodes, which configure their kernels with them. So only well-formed
+values are stored, in canonical form. A node that reports invalid values keeps its session and its tasks, and `lacks`
+explains why it gets no tasks with networks.
 """
 
 from base64 import b64decode, b64encode
@@ -23,7 +23,7 @@ ROUTED_PREFIX_MIN: Final = 8
 
 MTU_MIN: Final = 576
 MTU_MAX: Final = 65_535
-"""What every IPv4 host takes (RFC 791), and the longest packet there is."""
+"""The size that every IPv4 host accepts (RFC 791), and the largest possible packet."""
 
 KEY_BYTES: Final = 32
 TROUBLES_MAX: Final = 16
@@ -33,12 +33,12 @@ _SHOWN_MAX: Final = 60
 
 
 def knows_networks(seen: Snapshot) -> bool:
-    """Whether all managers can read data paths, numbers, troubles and that a task is shut."""
+    """Whether all managers can read data paths, node numbers, network problems and `TaskStatus.is_shut`."""
     return seen.cluster is None or seen.cluster.format >= SINCE["NodeDescription.data_path"]
 
 
 def checked_path(said: DataPath) -> DataPath:
-    """Return what is kept of a node's data path."""
+    """Return the form in which a node's data path is stored."""
     routed = tuple(dict.fromkeys(filter(None, map(_routed, said.routed[:ROUTED_MAX]))))
     address, lacks = _address(said.address), printable_line(said.lacks)
     if not address:
@@ -52,7 +52,7 @@ def checked_path(said: DataPath) -> DataPath:
 
 
 def checked_troubles(said: Iterable[NetworkTrouble]) -> tuple[NetworkTrouble, ...]:
-    """Return what is kept of a node's troubles."""
+    """Return the form in which a node's network problems are stored."""
     return tuple(
         NetworkTrouble(printable_line(each.what), printable_line(each.remedy)) for each in islice(said, TROUBLES_MAX)
     )
@@ -64,7 +64,7 @@ def _address(text: str) -> str:
     except ValueError:
         return ""
     if isinstance(address, IPv6Address):
-        # A zone is free text, and names a link of the node that says it.
+        # A zone is free text, and names an interface of the reporting node.
         is_foreign = bool(address.scope_id or address.ipv4_mapped or address.is_link_local)
     else:
         is_foreign = address.is_reserved  # class E stands for nodes inside the tunnels
@@ -88,5 +88,5 @@ def _key(text: str) -> str:
 
 
 def printable_line(text: str) -> str:
-    """Return the beginning of a text that ends up on terminals, without what would steer them."""
+    """Truncate a text that ends up on terminals, and replace its control characters."""
     return "".join(character if character.isprintable() else " " for character in text[:TEXT_MAX])

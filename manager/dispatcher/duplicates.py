@@ -36,7 +36,8 @@ class Machine(Struct, frozen=True):
 
 class SessionClaim(Struct, frozen=True):
     """A request for a node's session. `previous_requests` counts the heartbeats and reports that the agent sent in its
-    previous session; `was_refused` says that the machine has been refused as a duplicate since its boot."""
+    previous session; `was_refused` means that the machine has been refused as a duplicate since its boot.
+    """
 
     machine: Machine
     previous_session_id: str = ""
@@ -46,7 +47,7 @@ class SessionClaim(Struct, frozen=True):
 
 @dataclass(eq=False)
 class SessionHolder:
-    """The machine that had a node's session last. `is_gone`: it has said goodbye or timed out."""
+    """The machine that had a node's session last. `is_gone`: it has announced its shutdown or timed out."""
 
     machine: Machine
     session_id: str = ""

@@ -1,4 +1,4 @@
-"""What one session has told its node of networks and of the mesh, and what it has to tell next (pure)."""
+"""Track which network and routing mesh state a session has sent to its node, and compute the next update (pure)."""
 
 from collections.abc import Collection
 from typing import Final
@@ -14,7 +14,7 @@ from pyswarm.proto.model.network_views import OwnPlace
 
 
 class Untold(Struct, frozen=True):
-    """`place` and `pieces` come before the tasks; `gone` are withdrawn after them, by kind and id."""
+    """`place` and `chunks` are sent before the tasks; `withdrawn` (by kind and id) is sent after them."""
 
     place: OwnPlace | None = None
     pieces: tuple[Piece, ...] = ()
@@ -28,10 +28,10 @@ NOTHING: Final = Untold()
 
 
 class Heard:
-    """A new one has told nothing."""
+    """The network state that one session has sent. A new instance has sent nothing."""
 
     def __init__(self, node_id: str, kinds: Collection[str]) -> None:
-        """`kinds` is what the agent says it knows."""
+        """`kinds` are the assignment kinds that the agent supports."""
         self._node_id = node_id
         self._kinds = kinds
         self._place: OwnPlace | None = None
@@ -42,14 +42,14 @@ class Heard:
         return "place" in self._kinds
 
     def must_wait(self, table: NetworkTable) -> bool:
-        """Whether nothing may be told now: the node counts as lost, so the views lack the endpoints of its own tasks.
+        """Whether nothing may be sent now: the node counts as lost, so the views lack the endpoints of its own tasks.
 
-        Such a session ends with the node's next heartbeat, and the next one has the node written down as there.
+        Such a session ends with the node's next heartbeat, and the next session marks the node as up again.
         """
         return is_lost(table.seen.node(self._node_id)) and bool(self._topics(table))
 
     def catch_up(self, table: NetworkTable) -> Untold:
-        """Return what the node does not know of what the table has now, and count that as told."""
+        """Return the part of the table's current state that the node has not received, and record it as sent."""
         node = table.seen.node(self._node_id)
         if not self.knows_networks or node is None or (place := place_of(node, cluster_spec(table.seen))) is None:
             return NOTHING

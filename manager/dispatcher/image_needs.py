@@ -1,6 +1,6 @@
-"""Which images a node is to keep, and which of them it has or has yet to fetch (pure).
+"""Compute which images a node must retain, and which of them it has or still has to fetch (pure).
 
-It is read off the node's tasks: nothing is stored for it, and nodes report nothing but what keepers do.
+This is derived from the node's tasks. Nothing is stored for it, and only the holders of cluster images report anything.
 """
 
 from collections.abc import Iterable
@@ -22,7 +22,7 @@ class Stand(IntEnum):
 
     UNKNOWN = 0
     HAD_IT = 1
-    """A task that has ended ran from it: the image is there unless somebody has pruned it."""
+    """A finished task ran from it, so the image is there unless it was pruned."""
     WANTS_IT = 2
     HAS_IT = 3
 
@@ -35,7 +35,7 @@ class ImageNeed(Struct, frozen=True, gc=False):
 
 
 def image_needs(seen: Snapshot, node_id: str, tasks: Iterable[Assigned]) -> dict[str, ImageNeed]:
-    """Return them by digest, or by the reference that has none."""
+    """Return the node's image needs by digest, or by reference for an image without a digest."""
     stands: dict[str, Stand] = {}
     services: dict[str, None] = {}
     for assigned in tasks:
@@ -64,7 +64,7 @@ def image_needs(seen: Snapshot, node_id: str, tasks: Iterable[Assigned]) -> dict
 
 
 def is_digest(key: str) -> bool:
-    """Whether nodes can ask each other for an image: what a tag means, only its registry tells."""
+    """Whether nodes can fetch an image from each other. Only the registry can resolve a tag."""
     return key.startswith("sha256:")
 
 
@@ -79,4 +79,4 @@ def _key(image: str) -> str:
     try:
         return kept_as(image)
     except InvalidReference:
-        return image  # its node says so when it is to pull it
+        return image  # the node reports the invalid reference when it pulls

@@ -1,8 +1,9 @@
-"""From whom each node fetches an image: a tree in the order in which nodes were told of it (pure).
+"""Peer-to-peer image distribution: a tree that decides from which peers each node fetches an image (pure).
 
-Nodes that have the image are its roots; where there is none, the first asks the registry. A node serves two at a time:
-with one, the slowest would set the pace of all behind it. A source either has the image or was told before its reader,
-so nobody waits for one that waits for it. Each step costs the same, however many nodes there are.
+Nodes join the tree in the order in which they are sent the image's assignment. Nodes that have the image are the roots;
+if there is none, the first node pulls from the registry. A node serves two readers at a time: with only one, the
+slowest node would set the pace for all behind it. A source either has the image or joined before its reader, so there
+are no wait cycles. Each step takes constant time.
 """
 
 from collections import OrderedDict
@@ -23,16 +24,16 @@ class _Member:
     readers: int = 0
     parent: "_Member | None" = None
     earlier: tuple["_Member", ...] = ()
-    """Those to fall back on while nobody has the image."""
+    """Fallback sources for as long as no node has the image."""
 
 
 class SourceTree:
-    """Of one image on one architecture. `serves`: whether a node lets others read."""
+    """The distribution tree of one image on one architecture. `serves`: whether a node lets its peers read."""
 
     def __init__(self) -> None:
         self._members: dict[str, _Member] = {}
         self._holders: OrderedDict[str, _Member] = OrderedDict()
-        """Those that serve and have it; who was named last to fall back on is last."""
+        """Nodes that serve and have the image. The one most recently used as a fallback is last."""
         self._free_holders: OrderedDict[str, _Member] = OrderedDict()
         self._free_fetchers: OrderedDict[str, _Member] = OrderedDict()
         self._latest: _Member | None = None
@@ -55,7 +56,9 @@ class SourceTree:
             self._offer(member)
 
     def deal(self, node_id: str, *, serves: bool) -> tuple[str, ...]:
-        """Return whom a node is to ask for the image, in this order. Asked again, it replaces those that are gone."""
+        """Return the peers from which a node should fetch the image, in order. A later call replaces peers that are
+        gone.
+        """
         member = self._members.get(node_id)
         if member is None or member.has_it:
             self.leave(node_id)
@@ -74,7 +77,7 @@ class SourceTree:
         return tuple(dict.fromkeys(each.node_id for each in found if each and not each.is_gone))[:SOURCES_MAX]
 
     def leave(self, node_id: str) -> None:
-        """Note that a node is not to be asked any more."""
+        """Stop using a node as a source."""
         member = self._members.pop(node_id, None)
         if member is not None:
             member.is_gone, member.earlier = True, ()

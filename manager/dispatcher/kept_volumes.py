@@ -1,6 +1,6 @@
-"""In which volumes of a node services have their data, also while none of their tasks is there (pure).
+"""List the volumes of a node that hold service data, even while no task of the service is on the node (pure).
 
-The node is told, so that nobody who makes room on it takes a volume for one that is needed no more.
+The list is sent to the node, so that pruning there does not treat these volumes as unused.
 """
 
 from collections.abc import Iterator
@@ -21,7 +21,7 @@ def kept_volumes(seen: Snapshot, node_id: str) -> Iterator[tuple[str, str]]:
             continue
         for volume in sorted(volumes_of(service.spec.task_template).intersection(home.volumes)):
             found = filled_in(volume, _values(service, slot, node))
-            # What is called after a single task is no other's.
+            # A volume named after a single task is never reused by another.
             if not has_placeholder(found):
                 yield found, name
 

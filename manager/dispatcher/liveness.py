@@ -1,11 +1,11 @@
-"""Which nodes are alive: sessions, heartbeats, and how much silence is borne (pure: the time is handed in).
+"""Node liveness: sessions, heartbeats and heartbeat timeouts (pure: the caller passes the time).
 
-How much is borne, and why, is said in `proto/silence.py`, which agents keep to as well. A closed connection shortens it
-not: an agent that is killed closes its connection too, and its supervisor has it back, tasks and all, before the grace
-is over.
+The timeouts and their reasons are in `proto/silence.py`, which agents use too. A closed connection does not shorten the
+timeout: a killed agent also closes its connection, and its supervisor restarts it, with its tasks, within the grace
+period.
 
-The grace adapts. A node whose heartbeats have been coming late is given as much more as it has been late, and each is
-held to the period that it was last told.
+The grace period adapts. A node whose heartbeats have been late gets that much more time, and each node is held to the
+heartbeat period that it was last sent.
 """
 
 import heapq
@@ -25,10 +25,10 @@ from pyswarm.proto.silence import (
 )
 
 LATENESS_WEIGHT = 0.2
-"""How fast the memory of late heartbeats follows new ones."""
+"""The weight of a new sample in the moving average of heartbeat lateness."""
 
 LATENESS_MARGIN = 4.0
-"""Deviations from the mean that are still believed to be lateness."""
+"""How many deviations above the mean still count as lateness rather than failure."""
 
 
 @dataclass
@@ -36,39 +36,39 @@ class _Heard:
     session_id: str
     at: float
     period: float
-    """What the node was told last."""
+    """The heartbeat period that the node was last sent."""
     lateness: float = 0.0
     deviation: float = 0.0
     away_until: float = 0.0
-    """Its silence until then was announced, or is not its own fault."""
+    """Until then, missing heartbeats were announced or are not the node's fault."""
     queued: float = 0.0
-    """When it is looked at next: never later than its deadline."""
+    """When the node is checked next: never later than its deadline."""
 
 
 class Liveness:
-    """The table of sessions of one leader. Moments are seconds on a monotonic clock."""
+    """One leader's table of sessions. Times are seconds on a monotonic clock."""
 
     def __init__(self, period: float) -> None:
         self.keep_to(period)
         self._heard: dict[str, _Heard] = {}
-        # One true entry for each node; what it says may be too early, so a heartbeat need not touch it.
+        # Each node has one valid entry. Its time may be too early, so a heartbeat need not update it.
         self._queue: list[tuple[float, str]] = []
 
     def keep_to(self, period: float) -> None:
-        """Have nodes keep this period, each from the heartbeat on with which it is told."""
+        """Set the heartbeat period. It applies to each node from the heartbeat whose response carries it."""
         if period <= 0:
             raise ValueError("a heartbeat period is positive")
         self._wanted_period = period
 
     @property
     def period_seconds(self) -> float:
-        """The period that nodes are to keep now."""
+        """The heartbeat period that nodes should use now."""
         return period_seconds(self._wanted_period, len(self._heard))
 
     def expect(self, node_ids: Collection[str], *, now: float, after_outage: Collection[str] = ()) -> None:
-        """A new leader has not heard of these nodes yet: give them time, as nodes UNKNOWN to it (swarm mistake 46).
+        """Give nodes that a new leader has not yet heard from time to reconnect, as UNKNOWN (swarm mistake 46).
 
-        `after_outage`: those of them that had no manager to hear, and have longer.
+        `after_outage`: those of them that had no manager to connect to. They get longer.
         """
         opened_by = now + len(node_ids) / RETURNS_PER_SECOND
         missed = [node_id for node_id in node_ids if node_id not in self._heard]
@@ -76,7 +76,7 @@ class Liveness:
         for node_id in after_outage:
             self._heard[node_id].away_until = opened_by + OUTAGE_RETURN_SECONDS
         for node_id in missed:
-            # Only now it is known how many they are, and so what the leader before told them.
+            # Only now is their number known, and with it the period that the previous leader sent them.
             self._heard[node_id].period = self.period_seconds
             self._look_at(node_id)
 
@@ -92,7 +92,7 @@ class Liveness:
         self._look_at(node_id)
 
     def hear(self, node_id: str, *, now: float) -> None:
-        """The node is there, whatever its session."""
+        """Record a sign of life from the node, regardless of its session."""
         heard = self._heard.get(node_id)
         if heard is not None:
             heard.at = now
@@ -111,7 +111,7 @@ class Liveness:
         return True
 
     def pause(self, node_id: str, *, now: float) -> None:
-        """The node has said that it will be silent for a while: until it opens another session."""
+        """Extend the deadline of a node that has announced a restart, until it opens another session."""
         self._heard[node_id].away_until = now + max(RESTART_SECONDS, RESTART_PERIODS * self._wanted_period)
 
     def is_current(self, node_id: str, session_id: str) -> bool:
@@ -122,7 +122,7 @@ class Liveness:
         self._heard.pop(node_id, None)
 
     def expired(self, *, now: float) -> list[str]:
-        """Return the nodes whose silence has lasted too long, and forget them. Sorted."""
+        """Return the nodes whose heartbeats have timed out, sorted, and forget them."""
         found = []
         while (deadline := self.next_deadline()) is not None and deadline <= now:
             _, node_id = heapq.heappop(self._queue)
@@ -131,7 +131,7 @@ class Liveness:
         return sorted(found)
 
     def next_deadline(self) -> float | None:
-        """Return the earliest moment at which a node may expire."""
+        """Return the earliest time at which a node may expire."""
         while self._queue:
             moment, node_id = self._queue[0]
             heard = self._heard.get(node_id)

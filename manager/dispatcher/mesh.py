@@ -1,6 +1,6 @@
-"""Who has a part in the routing mesh: the nodes that take connections, and the ports that tasks serve (pure).
+"""Routing mesh membership: the nodes that accept connections, and the ports that tasks serve (pure).
 
-A node whose description does not say `has_mesh` has no part in it: it answers for its own tasks alone.
+A node whose description lacks `has_mesh` is not a member and serves only its own tasks.
 """
 
 from collections.abc import Iterable
@@ -19,7 +19,7 @@ Port = tuple[str, int]
 
 
 def ingress_ports(template: TaskSpec, ports: Iterable[PortConfig]) -> tuple[Port, ...]:
-    """Return the ports that the mesh deals out to tasks of this template."""
+    """Return the ports that the mesh load-balances across the tasks of this template."""
     if any(on.network_id in (HOST, NONE) for on in template.networks):
         return ()
     found = {
@@ -38,9 +38,9 @@ def has_mesh(node: Node) -> bool:
 
 
 def is_entry(node: Node, cluster: ClusterSpec) -> bool:
-    """Whether a node takes connections for the ports of others.
+    """Whether a node accepts connections for the ports of tasks on other nodes.
 
-    One that is down stays an entry: it may be cut off from the managers alone, and then goes on handing connections on.
+    A node that is down stays an entry: it may be cut off only from the managers, and then keeps forwarding connections.
     """
     return has_mesh(node) and not node.status.has_left and satisfies(node, cluster.mesh_nodes)
 
@@ -50,7 +50,7 @@ def cluster_spec(seen: Snapshot) -> ClusterSpec:
 
 
 def place_of(node: Node, cluster: ClusterSpec) -> OwnPlace | None:
-    """Return what a node is in the data path; None while it has no number."""
+    """Return a node's role in the data path; None while it has no number."""
     if not node.number:
         return None
     return OwnPlace(node.number, cluster.data_path_port or DEFAULT_DATA_PATH_PORT, is_entry(node, cluster))

@@ -1,8 +1,8 @@
-"""Keep the views of all networks and of the mesh in step with the store, at a cost that depends on the change (pure).
+"""Incrementally update the views of all networks and of the routing mesh from store events (pure).
 
-Events say only which objects to look at. What each brought is computed from the snapshot before, what it brings from
-the one after (presence.py), so nothing is kept for a task but its endpoints. Tasks of a service that has neither
-networks nor ports in ingress mode cost one look into a set.
+Events only identify the objects to check. Each object's old contribution is computed from the previous snapshot and its
+new one from the current snapshot (presence.py), so nothing but its endpoints is cached for a task. A task whose service
+has neither networks nor ingress ports costs one set lookup.
 """
 
 from collections import Counter
@@ -24,7 +24,7 @@ from pyswarm.proto.model.states import TaskState
 
 
 class Stop(Struct, frozen=True):
-    """A task that runs and is to stop, and the topics through which it has got connections."""
+    """A running task that is to stop, and the topics through which it received connections."""
 
     task: Task
     topics: tuple[str, ...]
@@ -32,7 +32,7 @@ class Stop(Struct, frozen=True):
 
 @dataclass
 class _Touched:
-    """The ids of the objects to look at."""
+    """The ids of the objects to check."""
 
     networks: set[str] = field(default_factory=set)
     services: set[str] = field(default_factory=set)
@@ -42,7 +42,7 @@ class _Touched:
 
 
 class NetworkTable:
-    """`topics` are as of `seen`. It is empty until `fill` has been run to its end."""
+    """`topics` reflect `snapshot`. The table is empty until `fill` has run to completion."""
 
     def __init__(self) -> None:
         self.seen = Snapshot()
@@ -52,11 +52,11 @@ class NetworkTable:
         """By service: how many of its revisions have networks, or ports in ingress mode."""
 
     def hearers(self, topic_ids: Iterable[str]) -> set[str]:
-        """Return the nodes that are to know of any of these topics, but for those that are lost."""
+        """Return the nodes that subscribe to any of these topics, except lost nodes."""
         return self.topics.hearers(topic_ids) - self._lost
 
     def fill(self, seen: Snapshot) -> Iterator[Stop | None]:
-        """Take in all there is. Yields after each object, for others to have their turn: its Stop, if it has one."""
+        """Load the whole snapshot. Yields after each object so that other work can run: its StoppingTask, or None."""
         before, self.seen = self.seen, seen
         for network in seen.all(Network):
             self.topics.open(network.id, settings_of(network))
@@ -80,7 +80,7 @@ class NetworkTable:
                 yield _stop(seen.task(task_id), presence)
 
     def follow(self, events: Iterable[Event], seen: Snapshot) -> list[Stop]:
-        """Take in the commit that led to `seen`. Return the tasks that were serving and are told to stop by it."""
+        """Apply the commit that produced `snapshot`. Return the tasks that were serving and that it stops."""
         before, self.seen = self.seen, seen
         touched = self._touched_by(events)
         for network_id in sorted(touched.networks):
@@ -108,7 +108,7 @@ class NetworkTable:
                 tasks.append(event)
             else:
                 self._touch(touched, event)
-        # After the revisions of this commit were counted. With one that went, its service may concern nobody any more.
+        # Runs after this commit's revisions were counted. If one was deleted, its service may no longer be networked.
         if self._concerned or touched.services:
             for event in tasks:
                 task = event.object
@@ -188,7 +188,7 @@ class NetworkTable:
 
 
 def changes_places(event: Event) -> bool:
-    """Whether an event of the cluster may change what any node is in the data path."""
+    """Whether a cluster event may change any node's role in the data path."""
     old, new = event.old, event.object
     if not isinstance(old, Cluster) or not isinstance(new, Cluster):
         return True
@@ -202,7 +202,7 @@ def _stop(task: Task | None, presence: Presence | None) -> Stop | None:
 
 
 def _is_seen(event: Event) -> bool:
-    """Whether an event of a task may show in a view: most steps of its start do not."""
+    """Whether a task event may change a view. Most steps of a task's startup do not."""
     old, new = event.old, event.object
     if event.action != "update" or not isinstance(old, Task) or not isinstance(new, Task):
         return True

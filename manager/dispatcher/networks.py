@@ -1,7 +1,6 @@
-"""What a network is to the nodes that have containers on it: its settings, endpoints, services and peers (pure).
+"""The view of a network that is sent to the nodes attached to it: settings, endpoints, services and peers (pure).
 
-Each follows from stored objects alone. Keeping them up as the store changes is network_table.py's matter, published
-ports are mesh.py's.
+All of it is derived from stored objects. Incremental updates are in network_table.py, published ports in mesh.py.
 """
 
 from collections.abc import Iterator
@@ -19,11 +18,11 @@ from pyswarm.proto.model.objects import Attachment, Network, Node, Revision, Ser
 from pyswarm.proto.model.states import TaskState
 
 NAME_MAX: Final = 253
-"""Characters of a host's name (RFC 1035). What a node calls itself is handed to all its peers."""
+"""The maximum length of a host name (RFC 1035). A node's host name is passed to all its peers."""
 
 
 class TaskEndpoint(Struct, frozen=True, gc=False):
-    """An `Endpoint` as the leader keeps it for each task: of parts that the store has anyway, so without its name."""
+    """The leader's compact form of a task's `Endpoint`: it shares its parts with the store, and so omits the name."""
 
     address: str
     node_number: int
@@ -43,7 +42,7 @@ class TaskEndpoint(Struct, frozen=True, gc=False):
 
 
 def whole_news(seen: Snapshot, network: Network) -> NetworkNews:
-    """Return all there is of a network, at a cost that depends on its services' tasks."""
+    """Return the complete state of a network. The cost is proportional to the number of its services' tasks."""
     on_nodes = [*_tasks_on(seen, network.id), *_attachments_on(seen, network.id)]
     peers = {peer.number: peer for _, peer in on_nodes}
     services = (services_on(service)[network.id] for service in seen.found_by(Service, "network", network.id))
@@ -93,14 +92,14 @@ def has_ipv6(network: Network | None) -> bool:
 
 
 def peer_of(node: Node | None) -> Peer | None:
-    """Return where packets for a node go; None for one that has not said so."""
+    """Return where to send packets for a node; None if it has not reported a data path."""
     if node is None or not node.number or (path := node.description.data_path) is None or not path.address:
         return None
     return Peer(node.number, node.description.hostname[:NAME_MAX], path.address, path.mtu, path.public_key)
 
 
 def reached_as(node: Node | None) -> Peer | None:
-    """Return the peer behind which a node's containers are; None while they must be taken for dead."""
+    """Return the peer through which a node's containers are reached; None while they must be presumed dead."""
     return None if is_lost(node) else peer_of(node)
 
 

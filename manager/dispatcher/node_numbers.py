@@ -1,8 +1,9 @@
-"""Give nodes the numbers that stand for them in the data path: small, from 1, and no two the same (pure).
+"""Allocate the numbers that identify nodes in the data path: small, unique, starting at 1 (pure).
 
-They are handed out in turn, so that of a node that was removed rests: connections that other nodes still track name it,
-and the node itself may run on. No counter is stored, for thousands of nodes that join at once would all have to change
-it. A new leader goes on from what the store shows: the nodes that have a number, and those that were removed.
+Allocation is round-robin, so a removed node's number is not reused soon: conntrack entries on other nodes still refer
+to it, and the node itself may still be running. No counter is stored, because thousands of nodes joining at once would
+all have to update it. A new leader continues from what the store shows: the nodes that have a number, and those that
+were removed.
 """
 
 from typing import Final
@@ -14,7 +15,7 @@ NUMBER_MAX: Final = 16_382
 
 
 class NodeNumbers:
-    """Those of one leader, with what it has decided and not yet written. Nobody else gives any meanwhile."""
+    """One leader's node numbers, including those allocated but not yet written. Nothing else allocates meanwhile."""
 
     def __init__(self, seen: Snapshot) -> None:
         self._given = {node.id: node.number for node in seen.nodes() if node.number}
@@ -23,7 +24,7 @@ class NodeNumbers:
         self._last = max(max(self._taken, default=0), len(self._taken) + removed)
 
     def number_for(self, seen: Snapshot, node_id: str) -> int:
-        """Return a node's number, the same whenever it is asked; 0 when other nodes have all there are."""
+        """Return a node's number, the same on every call; 0 if all numbers are in use."""
         if node_id not in self._given:
             number = self._next_free() or self._first_free(seen)
             if not number:
