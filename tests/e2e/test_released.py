@@ -10,10 +10,10 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-import zstandard
 from lib.cluster import Cluster
+from lib.private_mounts import private_mounts
 
-from pyswarm.deploy.lab.lab import Lab
+from pyswarm.deploy.lab.lab import LABS, Lab
 
 RELEASED = Path(__file__).with_name("released")
 REPLICAS = {"everywhere": "2/2", "full": "3/3", "keeper": "1/1", "web_web": "6/6"}
@@ -23,23 +23,20 @@ REPLICAS = {"everywhere": "2/2", "full": "3/3", "keeper": "1/1", "web_web": "6/6
 @pytest.fixture
 def released(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     """That lab with its machines switched on again, under the present version."""
-    labs = tmp_path_factory.mktemp("labs")
-    with (
-        zstandard.open(RELEASED / request.param / "lab.tar.zst", "rb") as archive,
-        subprocess.Popen(["tar", "--xattrs", "-xf", "-", "-C", str(labs)], stdin=subprocess.PIPE) as tar,
-    ):
-        assert tar.stdin is not None
-        while piece := archive.read(1 << 20):
-            tar.stdin.write(piece)
-    assert tar.returncode == 0
-    lab = Lab.load("rel", labs=labs)
-    try:
-        lab.start_network()
-        for name in lab.hosts:
-            lab.boot(name)
-        yield Cluster(lab)
-    finally:
-        lab.down()
+    with private_mounts():
+        # Standalone containers store absolute paths, so the lab must be where it was made.
+        subprocess.run(["mount", "--bind", tmp_path_factory.mktemp("labs"), LABS.parent], check=True)
+        LABS.mkdir()
+        archive = RELEASED / request.param / "lab.tar.zst"
+        subprocess.run(["tar", "--zstd", "--xattrs", "-xf", archive, "-C", LABS], check=True)
+        lab = Lab.load("rel")
+        try:
+            lab.start_network()
+            for name in lab.hosts:
+                lab.boot(name)
+            yield Cluster(lab)
+        finally:
+            lab.down()
 
 
 @pytest.mark.parametrize("released", ["7de8cba"], indirect=True)

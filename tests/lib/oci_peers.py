@@ -20,6 +20,7 @@ from typing import Protocol
 
 from lib.oci_bundle import CPUS, MEMORY_BYTES, PIDS, oci_config
 from lib.patience import PATIENCE_SECONDS
+from lib.private_mounts import private_mounts
 
 from pyswarm.agent_runtime.kernel import cgroup_layout, syscalls
 from pyswarm.agent_runtime.kernel import numbers as n
@@ -29,7 +30,7 @@ SLEEP = ("/bin/sleep", "3600")
 _CONFINED = "grep -Eq 'CapEff:.00000000(a80425fb|800405fb)' $0 && grep -q 'Seccomp:.2' $0"
 CONFINED = ("/bin/sh", "-c", _CONFINED, "/proc/self/status")
 """Succeeds with a seccomp filter and docker's capabilities, or podman's: a race is fair when all carry the same."""
-_CLONE_FS, _MS_BIND = 0x200, 0x1000
+_MS_BIND = 0x1000
 
 
 @contextmanager
@@ -39,17 +40,10 @@ def private_view(scratch: Path) -> Iterator[None]:
     It refuses v1 hierarchies with a v2 one beside them: there, /sys/fs/cgroup shows the v1 ones only.
     """
     layout = cgroup_layout.detect()
-    outside = os.open("/proc/thread-self/ns/mnt", os.O_RDONLY | os.O_CLOEXEC)
-    syscalls.unshare(n.CLONE_NEWNS)
-    syscalls.mount("none", "/", "", n.MS_REC | n.MS_PRIVATE)
-    try:
+    with private_mounts():
         if layout.v1 and layout.unified:
             _show_v1_only(scratch)
         yield
-    finally:
-        syscalls.unshare(_CLONE_FS)  # whoever shares its root directory with other threads may not change it
-        syscalls.syscall("setns", outside, n.CLONE_NEWNS)
-        os.close(outside)
 
 
 def _show_v1_only(scratch: Path) -> None:

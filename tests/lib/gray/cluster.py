@@ -11,8 +11,8 @@ from pathlib import Path
 
 from lib import host_faults
 from lib.cluster import Cluster
+from lib.private_mounts import private_mounts
 
-from pyswarm.agent_runtime.kernel import numbers, syscalls
 from pyswarm.deploy.lab.lab import Lab
 from pyswarm.deploy.lab.machine import LabHost
 
@@ -86,11 +86,9 @@ class GrayCluster(Cluster):
 
 @contextmanager
 def gray_cluster(directory: Path) -> Iterator[GrayCluster]:
-    """Three managers and two workers. Moves this process into a mount namespace of its own, which holds the disks."""
-    syscalls.unshare(numbers.CLONE_NEWNS)
-    syscalls.mount("none", "/", "", numbers.MS_REC | numbers.MS_PRIVATE)
+    """Three managers and two workers. The disks are mounted in a private namespace."""
     lab = Lab.create(f"g{os.getpid():x}", managers=3, workers=2, labs=directory / "labs")
-    with ExitStack() as cleanup:
+    with private_mounts(), ExitStack() as cleanup:
         cleanup.callback(lab.down)
         for host in lab.hosts.values():
             host_faults.enable_clock_offset(host)

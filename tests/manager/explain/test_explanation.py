@@ -78,7 +78,7 @@ def test_a_nodes_name_is_not_taken_for_the_beginning_of_tasks_ids():
     seen = Snapshot.of(web, a_revision(web), *tasks, a_node("n1", hostname="w1"), version=1)
     assert explain(seen, "w1", []).kind == "node"
     assert explain(seen, "w11", []).kind == "task"
-    with pytest.raises(InvalidArgument, match="2 tasks begin with w"):
+    with pytest.raises(InvalidArgument, match=r"prefix: w\nGive one of: web\.1\.w11, web\.2\.w12"):
         explain(seen, "w", [])
 
 
