@@ -71,6 +71,8 @@ class PullLines:
         if step.layer not in self._begun and step.status != "Already exists":
             self._begun.add(step.layer)
             lines.append(_layer_line("Pulling fs layer", step.layer))
+        if step.status == "Downloading" and not step.current_bytes:
+            return lines  # dockerd reports a download only once bytes have arrived
         if step.status == "Extracting":
             lines.append(_layer_line("Download complete", step.layer))
         return [*lines, _layer_line(step.status, step.layer, step.current_bytes, step.total_bytes)]

@@ -80,7 +80,7 @@ DIFFERENCES = (
     Difference("builder prune", r"^\| (Deleted build cache objects|ID)$|^\|$", "the classic builder has a cache too"),
     # -- the cluster
     Difference("service inspect|specs", r"^\| \S*Placement.Platforms.*", "dockerd 20.10 finds none in an OCI manifest"),
-    Difference("members /nodes", r"^\| DataPath", "one more member, which `pyswarm node inspect` shows too"),
+    Difference("members /nodes", r"^\| (DataPath|Allocatable)", "more fields, which `pyswarm node inspect` shows too"),
     Difference("service ls", r"(?<=replicated job 0/)\d", "a job that is done wants no tasks"),
     Difference(
         r"volume create ('a b'|-o nosuch)|(create|connect) host|192.168.78|--(cap-add|log-driver) (?i:nosuch)"
