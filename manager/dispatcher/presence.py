@@ -1,7 +1,7 @@
-"""What one task, attachment or entry node brings into the views of networks and of the mesh (pure).
+"""What one task, attachment or entry node contributes to the views of networks and of the routing mesh (pure).
 
-All views together are the sum of these. network_table.py keeps that sum: when an object changes, it adds what the
-object brings now and takes away what it brought before.
+The views are the sum of these contributions. network_table.py maintains that sum: when an object changes, it adds the
+object's new contribution and subtracts the old one.
 """
 
 from collections.abc import Mapping
@@ -27,13 +27,14 @@ from pyswarm.proto.model.network_views import Endpoint, Peer
 from pyswarm.proto.model.objects import Attachment, Network
 
 MESH: Final = ""
-"""What stands for the mesh among the ids of networks."""
+"""The id that represents the mesh among network ids."""
 
 
 class Presence(Struct, frozen=True):
-    """The node hears of `topics`: networks by their ids, and the mesh. With a `peer`, others hear of it there.
+    """The node subscribes to `topics`: network ids, and the mesh. With a `peer`, it is also announced to other
+    subscribers.
 
-    `endpoints` are by the id of their network; `served` are the ports for which the mesh may send it connections.
+    `endpoints` are by network id; `served` are the ports for which the mesh may send it connections.
     """
 
     node_id: str

@@ -1,8 +1,9 @@
-"""When a task that has served may be told to stop: once nobody sends it new connections (pure: the time is handed in).
+"""Connection draining: delay a task's stop until no node sends it new connections (pure: the caller passes the time).
 
-The task leaves the views first. Each node that hears of that owes a receipt, the task's own node too, and the task is
-released with the last of them, or at its deadline (`proto/silence.py`). A node whose session has ended owes nothing.
-One that has had no session with this leader yet does: it still acts on what the leader before told it.
+The task is removed from the views first. Each node that receives this update, including the task's own, owes a receipt.
+The task is released with the last receipt, or at its deadline (`proto/silence.py`). A node whose session has ended owes
+nothing. A node that has not yet had a session with this leader does owe one, because it still acts on what the previous
+leader sent.
 """
 
 import heapq
@@ -23,11 +24,11 @@ class Hold:
 
 
 class Releases:
-    """What waits under one leader. What may end holds returns those. Moments are seconds on a monotonic clock."""
+    """One leader's holds. Methods that can end holds return them. Times are seconds on a monotonic clock."""
 
     def __init__(self) -> None:
         self._sessions: dict[str, str] = {}
-        """By node: its present session, or "" when it has had one and has none."""
+        """By node: its current session, or "" if its last session has ended."""
         self._owed: dict[str, dict[Hold, int]] = {}
         """By node: the holds that wait for it, each with the number of the message that asked for the receipt."""
         self._held: dict[str, set[str]] = {}
@@ -35,13 +36,14 @@ class Releases:
         self._order = count()
 
     def held_on(self, node_id: str) -> Collection[str]:
-        """Return the ids of a node's tasks that are not to be told yet that they shall stop."""
+        """Return the ids of a node's tasks whose stop must not be sent yet."""
         return self._held.get(node_id, ())
 
     def hold(self, tasks: Iterable[tuple[str, str]], hearers: Iterable[str], *, until: float) -> Hold | None:
-        """Have tasks wait for those nodes, which are about to be told; None when there is nobody to wait for.
+        """Make tasks wait for receipts from `subscribers`, which are about to get the update; None if there are none to
+        wait for.
 
-        A task that waits already keeps its deadline.
+        A task that is already held keeps its deadline.
         """
         awaited = {node_id for node_id in hearers if self._sessions.get(node_id) != ""}
         if not awaited:
@@ -57,7 +59,7 @@ class Releases:
     # -- sessions
 
     def opened(self, node_id: str, session_id: str) -> None:
-        """A node has a new session, whose messages are numbered anew: what it owes is asked for again."""
+        """Record a new session. Its message numbers restart, so the receipts that the node owes are requested again."""
         self._sessions[node_id] = session_id
         if node_id in self._owed:
             self._owed[node_id] = dict.fromkeys(self._owed[node_id], NOT_ASKED)
@@ -74,7 +76,9 @@ class Releases:
         return self._settle(node_id, tuple(self._owed.get(node_id, ())))
 
     def ask(self, node_id: str, session_id: str, sequence: int) -> bool:
-        """Return whether the message of this number, which tells the node all there is by now, wants a receipt."""
+        """Return whether the message with this number, which brings the node fully up to date, must request
+        a receipt.
+        """
         owed = self._owed.get(node_id)
         if owed is None or self._sessions.get(node_id) != session_id:
             return False
@@ -83,7 +87,7 @@ class Releases:
         return bool(unasked)
 
     def received(self, node_id: str, session_id: str, sequence: int) -> list[Hold]:
-        """The node has in force what it was told up to that number."""
+        """Record that the node has applied all messages up to `sequence`."""
         if self._sessions.get(node_id) != session_id:
             return []
         owed = self._owed.get(node_id, {})
@@ -105,7 +109,7 @@ class Releases:
         return ended
 
     def _settle(self, node_id: str, holds: Iterable[Hold]) -> list[Hold]:
-        """Have these holds wait for a node no longer."""
+        """Stop these holds from waiting for a node."""
         ended = []
         for hold in holds:
             del self._owed[node_id][hold]

@@ -1,9 +1,9 @@
-"""Fold agents' status reports into changes of the store (pure).
+"""Fold agents' task status reports into store changes (pure).
 
-Only the node a task is assigned to may report on it, a state is never lowered, and what does not move the task on is
-dropped (swarm mistakes 1, 2). The manager's clock stamps the change: decisions compare moments of one clock. What a
-node says of its tasks is kept short: managers write it again with each of their own changes, and one task that did not
-fit an entry would stop them all.
+Only the node that a task is assigned to may report on it, a state is never lowered, and reports that do not advance the
+task are dropped (swarm mistakes 1, 2). Changes are stamped with the manager's clock, so that decisions compare
+timestamps of one clock. Reported texts are truncated: managers rewrite them with each of their own changes, and one
+task too large for a Raft entry would block all of those.
 """
 
 from collections.abc import Iterable
@@ -21,10 +21,10 @@ from pyswarm.proto.model.objects import TaskStatus
 from pyswarm.proto.model.states import TaskState
 
 TEXT_MAX: Final = 2_000
-"""Characters that are kept of a message or an error."""
+"""The maximum stored length of a message or an error."""
 
 ID_MAX: Final = 64
-"""Characters that are kept of a container's id, and of a node condition's type."""
+"""The maximum stored length of a container id, and of a node condition's type."""
 
 
 class Report(Struct, frozen=True):
@@ -34,7 +34,9 @@ class Report(Struct, frozen=True):
 
 
 def fold(seen: Snapshot, reports: Iterable[Report], *, now: float) -> Plan:
-    """Return the changes that the reports justify; of several on one task the furthest counts, of those the last."""
+    """Return the changes that the reports justify. Of several on one task, the last one with the highest
+    state counts.
+    """
     furthest: dict[str, Report] = {}
     for report in reports:
         task = seen.task(report.task_id)
@@ -47,7 +49,7 @@ def fold(seen: Snapshot, reports: Iterable[Report], *, now: float) -> Plan:
     for task_id in sorted(furthest):
         task = seen.task(task_id)
         assert task is not None
-        # The moment it began to run is the manager's to say, and outlives the run.
+        # The manager sets the start time, and it stays after the task has ended.
         status = replace(_in_short(furthest[task_id].status), running_at=task.status.running_at)
         if status.is_shut and not (status.state is TaskState.RUNNING and knows_networks(seen)):
             status = replace(status, is_shut=False)
@@ -60,7 +62,7 @@ def fold(seen: Snapshot, reports: Iterable[Report], *, now: float) -> Plan:
             continue
         if status.state == task.state and _same(status, task.status):
             continue
-        # Within RUNNING only details change: the moment it began to run stays.
+        # Within RUNNING only details change, so the timestamp stays.
         timestamp = task.status.timestamp if status.state == task.state else now
         running_at = now if status.state is TaskState.RUNNING and not status.running_at else status.running_at
         changes.append(Update(replace(task, status=replace(status, timestamp=timestamp, running_at=running_at))))

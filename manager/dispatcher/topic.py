@@ -1,8 +1,8 @@
-"""One network, or the mesh, as it is now and as it has changed of late: the news for whoever is behind (pure).
+"""The current state and recent changes of one network or the mesh, as updates for nodes that are behind (pure).
 
-Versions are this leader's own and never travel. News come in pieces of bounded size. What has changed between two
-questions is one step, and a node gets the steps that it has missed: so each change is encoded once, however many nodes
-ask, and whenever they do. What is in a topic is network_table.py's matter.
+Versions are local to this leader and are never sent. Updates come in chunks of bounded size. The changes between two
+reads form one step, and a node gets the steps that it has missed. Each change is thus encoded once, however many nodes
+read it and whenever they do. network_table.py decides what a topic contains.
 """
 
 from collections import deque
@@ -27,8 +27,9 @@ from pyswarm.proto.model.network_views import (
 Entry = TaskEndpoint | Endpoint | NetworkService | Peer | Share
 
 Key = str | int | tuple[str] | tuple[str, int, int]
-"""What an entry is known by, each kind by a type of its own: an endpoint by its address, a peer by its number, a
-service by its id in a tuple, a share by protocol, port and node. So the many endpoints need no object for a key."""
+"""The key of an entry. Each kind has a distinct key type: an endpoint's address, a peer's number, a service's id in a
+tuple, and a share's protocol, port and node. The many endpoints thus need no extra key object.
+"""
 
 _MEMBERS: Final = {
     TaskEndpoint: "endpoints",
@@ -37,37 +38,37 @@ _MEMBERS: Final = {
     Peer: "peers",
     Share: "shares",
 }
-"""The member of the news that an entry travels in."""
+"""The field of the update that carries each kind of entry."""
 
 ENTRIES_IN_A_PIECE: Final = 200
-"""A millisecond to encode. Each alias counts as an entry, but one entry is never divided."""
+"""About a millisecond to encode. Each alias counts as an entry, but an entry is never split."""
 
 CHANGES_KEPT_MIN: Final = 64
-"""So many changes are remembered, and one more for each entry: who is further behind is better told the whole."""
+"""The history holds this many changes plus one per entry. A node that is further behind gets the full state."""
 
 WHOLE_KEPT_SHARE: Final = 4
-"""A whole that was told is told again, with the changes since, while it has so many times as many entries as those."""
+"""A cached full state is reused, followed by the later changes, while entries outnumber those changes by this ratio."""
 
 
 class Piece:
-    """Some news, for all the nodes that need them."""
+    """Part of an update, shared by all the nodes that need it."""
 
     __slots__ = ("_encoded", "news")
 
     def __init__(self, news: Callable[[], NetworkNews | MeshNews]) -> None:
-        """`news` makes them when they are needed: they take more memory than what they are made of, or encoded to."""
+        """The update is built on demand, because it takes more memory than its inputs or its encoding."""
         self.news = news
         self._encoded: bytes | None = None
 
     def encoded(self, encode: Callable[[NetworkNews | MeshNews], bytes]) -> bytes:
-        """Return what `encode` makes of the news; it is asked once."""
+        """Return the encoded update. `encode` is called only once."""
         if self._encoded is None:
             self._encoded = encode(self.news())
         return self._encoded
 
 
 class _Step(NamedTuple):
-    """What leads from `version` to the next one at which somebody asked."""
+    """The changes from `version` to the next version at which the topic was read."""
 
     version: int
     changes: int
@@ -82,17 +83,19 @@ class Topic:
         self.settings = settings
         self.version = 0
         self.hearers: set[str] = set()
-        """The nodes that are to know of it."""
+        """The nodes that must know this topic."""
         self.up_to_date: set[str] = set()
-        """The nodes that were told of the last change: the others will look anyway, and need not be woken."""
+        """The nodes that were sent the last change. The others will check anyway and need not be woken."""
         self._entries: dict[Key, Entry] = {}
         self._changed: dict[Key, Entry | None] = {}
-        """What has changed since `_asked_at`, the version at which somebody last asked for news, as it was then."""
+        """The entries that changed since `_read_at`, the version of the last read, with their values at
+        that version.
+        """
         self._asked_at = 0
         self._steps: deque[_Step] = deque()
         self._changes_in_steps = 0
         self._recent_from = 0
-        """The steps before this version were there when `forget_unasked` was last called."""
+        """The steps before this version existed when `evict_unused` was last called."""
         self._whole: tuple[int, tuple[Piece, ...]] | None = None
         self._was_whole_asked_for = False
 
@@ -100,7 +103,7 @@ class Topic:
         return self._entries.get(key)
 
     def put(self, key: Key, entry: Entry | None) -> bool:
-        """Have `entry` under `key`, or nothing; return whether that is a change."""
+        """Set or, with None, delete the entry under `key`; return whether that is a change."""
         if (before := self._entries.get(key)) == entry:
             return False
         if entry is None:
@@ -119,13 +122,13 @@ class Topic:
         return True
 
     def resettle(self, settings: NetworkSettings) -> None:
-        """Have other settings. They travel with a whole alone, so all are told the whole."""
+        """Change the settings. Only the full state carries them, so all nodes are sent the full state."""
         self.settings = settings
         self.version += 1
         self._forget_changes()
 
     def whole(self) -> tuple[Piece, ...]:
-        """Return the news for a node that knows nothing of the topic. They are to be taken in one step."""
+        """Return the chunks for a node that knows nothing of the topic. The node must apply them atomically."""
         self._end_step()
         if self._whole is None or self._whole[0] < self._known_from:
             self._whole = (self.version, tuple(self._pieces(dict.fromkeys(self._entries), is_whole=True)))
@@ -134,7 +137,7 @@ class Topic:
         return pieces + self.since(version)
 
     def forget_unasked(self) -> None:
-        """Let go of the whole, unless it was asked for since the last call, and of the steps from before that call."""
+        """Drop the cached full state unless it was read since the last call, and the steps from before that call."""
         if not self._was_whole_asked_for:
             self._whole = None
         self._was_whole_asked_for = False
@@ -143,7 +146,7 @@ class Topic:
         self._recent_from = self._asked_at
 
     def since(self, version: int) -> tuple[Piece, ...]:
-        """Return the news for a node that was last told of the topic at `version`."""
+        """Return the chunks for a node that was last sent the topic at `version`."""
         if version == self.version:
             return ()
         if version < self._known_from:
@@ -171,7 +174,7 @@ class Topic:
         self._changed, self._changes_in_steps, self._asked_at = {}, 0, self.version
 
     def _pieces(self, known: Mapping[Key, Entry | None], *, is_whole: bool) -> Iterator[Piece]:
-        """Yield the news of these keys, for nodes that know this of them."""
+        """Yield the update for these keys, for nodes that have the values in `known`."""
         members: dict[str, list[Any]] = {}
         size = 0
         for key, before in known.items():
@@ -201,9 +204,9 @@ def _news(
 
 
 def _changed_to(entry: Entry, before: Entry | None) -> tuple[str, object]:
-    """Return the member of the news that tells of an entry, and what it says there.
+    """Return the update field that carries a changed entry, and its value.
 
-    Half of all changes are that a task begins or ceases to serve, and its address is a tenth of its endpoint.
+    Half of all changes are a task starting or ceasing to serve, and its address is a tenth of the size of its endpoint.
     """
     if isinstance(entry, TaskEndpoint) and before == replace(entry, is_serving=not entry.is_serving):
         return ("serving" if entry.is_serving else "leaving"), entry.address
@@ -211,7 +214,7 @@ def _changed_to(entry: Entry, before: Entry | None) -> tuple[str, object]:
 
 
 def _gone(key: Key) -> tuple[str, object]:
-    """Return the member of the news that says that an entry is gone, and what it says there."""
+    """Return the update field that carries the removal of an entry, and its value."""
     if isinstance(key, str):
         return "gone_endpoints", key
     if isinstance(key, int):

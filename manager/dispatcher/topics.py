@@ -1,7 +1,7 @@
-"""All networks and the mesh as the sum of what is present on them, and which nodes hear of which (pure).
+"""The topics of all networks and of the mesh, as sums of contributions, and each node's subscriptions (pure).
 
-It adds and takes away what it is given. Which objects bring what is presence.py's matter, and when they have changed
-network_table.py's.
+This module only adds and subtracts. presence.py computes what each object contributes, and network_table.py detects
+when objects change.
 """
 
 from collections.abc import Hashable, Iterable, Mapping
@@ -15,14 +15,14 @@ K = TypeVar("K", bound=Hashable)
 
 
 class Topics:
-    """The mesh is always kept, and told only while `has_ports`."""
+    """The mesh is always maintained, but sent only while `has_ports`."""
 
     def __init__(self) -> None:
         self._topics = {MESH: Topic(MESH, None)}
         self._heard_by: dict[str, dict[str, int]] = {}
-        """By node and topic: how many reasons the node has to hear of it."""
+        """By node and topic: the reference count of the node's subscription."""
         self._peers: dict[str, dict[int, int]] = {MESH: {}}
-        """By topic and number: how many reasons there are to tell of the peer."""
+        """By topic and node number: the reference count of the peer."""
         self._serving: dict[tuple[str, int, int, bool], int] = {}
         """Tasks by protocol, port, the number of their node, and whether they serve IPv6."""
         self._publishers = 0
@@ -35,28 +35,28 @@ class Topics:
         return self._publishers > 0
 
     def heard_by(self, node_id: str) -> list[Topic]:
-        """Return what a node is to know of, by id."""
+        """Return the topics that a node subscribes to, ordered by id."""
         ids = sorted(self._heard_by.get(node_id, ()))
         return [self._topics[id] for id in ids if id != MESH or self.has_ports]
 
     def hearers(self, topic_ids: Iterable[str]) -> set[str]:
-        """Return the nodes that are to know of any of these topics."""
+        """Return the nodes that subscribe to any of these topics."""
         return set().union(*(self._topics[id].hearers for id in topic_ids if id in self._topics))
 
     def take_woken(self) -> set[str]:
-        """Return the nodes for which there are news since this was last asked."""
+        """Return the nodes that have had updates since the last call."""
         woken, self._woken = self._woken, set()
         return woken
 
     def forget_unasked(self) -> None:
-        """Let go of the wholes that nobody has asked for since the last call."""
+        """Drop the cached full states that were not read since the last call."""
         for topic in self._topics.values():
             topic.forget_unasked()
 
     # -- changing
 
     def open(self, network_id: str, settings: NetworkSettings) -> None:
-        """Have a network, before anything is present on it."""
+        """Add or update a network. This must precede any contribution to it."""
         topic = self._topics.get(network_id)
         if topic is None:
             self._topics[network_id], self._peers[network_id] = Topic(network_id, settings), {}
@@ -82,7 +82,7 @@ class Topics:
                 self._put(network_id, (service.id,), new.get(network_id))
 
     def swap(self, old: Presence | None, new: Presence | None) -> None:
-        """Replace what an object brings. The new is added first, so that what both have is no news."""
+        """Replace an object's contribution. The new one is added first, so that what both share causes no update."""
         if new is not None:
             self._count(new, 1)
             for network_id, endpoint in new.endpoints.items():
@@ -139,7 +139,7 @@ class Topics:
 
 
 def _add(counts: dict[K, int], key: K, more: int) -> int:
-    """Change a count and return it; one of nothing is not kept."""
+    """Change a count and return it. A count of zero is deleted."""
     count = counts[key] = counts.get(key, 0) + more
     if not count:
         del counts[key]

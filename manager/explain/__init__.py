@@ -1,1 +1,1 @@
-"""Pure: answers to "why": verdicts of filters, what happened to an object, what would help. Decides nothing."""
+"""Explanations for `pyswarm why`: filter verdicts, an object's history, and remedies. Pure, and decides nothing."""

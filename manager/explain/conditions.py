@@ -1,4 +1,4 @@
-"""What `why` and `events` say about node conditions (pure)."""
+"""Describe node conditions for `why` and `events` (pure)."""
 
 from collections.abc import Iterable
 from itertools import islice

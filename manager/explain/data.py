@@ -1,6 +1,6 @@
-"""What would help tasks that wait for the node which has their volumes (pure).
+"""Remedies for tasks that wait for the node that has their volumes (pure).
 
-No other node is a place for them, so what those would need is not told.
+These tasks cannot run on any other node, so what other nodes would need is not reported.
 """
 
 from collections.abc import Iterable
@@ -13,7 +13,7 @@ from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import Revision, Task
 
 TASKS_MAX = 20
-"""Tasks of a service that are asked about: what keeps the others from their data is seldom something else."""
+"""How many tasks of a service are examined. The others seldom wait for a different reason."""
 
 
 def awaited_homes(seen: Snapshot, tasks: Iterable[Task]) -> tuple[Home, ...]:
@@ -24,7 +24,7 @@ def awaited_homes(seen: Snapshot, tasks: Iterable[Task]) -> tuple[Home, ...]:
 
 
 def home_groups(seen: Snapshot, revision: Revision, homes: Iterable[Home]) -> tuple[NodeGroup, ...]:
-    """Return what the filters say of these nodes alone."""
+    """Return the filters' verdicts on these nodes only."""
     names = {node_name(node) for home in homes if (node := seen.node(home.node_id)) is not None}
     groups = [NodeGroup(tuple(n for n in g.nodes if n in names), g.verdicts) for g in node_groups(seen, revision)]
     return tuple(group for group in groups if group.nodes)

@@ -1,6 +1,6 @@
-"""What differs between two specs, a line for each field, named as in the object model (pure).
+"""Diff two service specs: one line for each field, named as in the object model (pure).
 
-Values of environment variables are left out: they may be secret.
+Values of environment variables are left out because they may be secret.
 """
 
 from collections.abc import Iterator, Mapping

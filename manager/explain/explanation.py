@@ -1,7 +1,7 @@
-"""Put together why a task, a service or a node is as it is (pure).
+"""Build the explanation that `pyswarm why` prints for a task, a service or a node (pure).
 
-An explanation says how things stand, what every filter says of every node where that matters, what led there, and what
-would help. It reads what the deciders read; it changes nothing.
+An explanation has the current state, every filter's verdict on every node where that matters, the history, and
+remedies. It reads the same data as the orchestrator and the scheduler, and changes nothing.
 """
 
 from collections import Counter
@@ -33,13 +33,13 @@ from pyswarm.proto.model.objects import Node, Revision, Service, Task, revision_
 from pyswarm.proto.model.states import TaskState, UpdateState
 
 STEPS_MAX = 30
-"""Steps of a service's tasks that are told: the last ones."""
+"""How many of the latest steps of a service's tasks are shown."""
 
 WAITING_MAX = 10
 
 
 class Explanation(Struct, frozen=True):
-    """`state` in one line, then facts; `groups` are nodes by what the filters say; `remedies` are sentences."""
+    """`state` is one line, followed by `facts`; `groups` are nodes with the same verdicts; `remedies` are sentences."""
 
     kind: str
     id: str
@@ -52,7 +52,7 @@ class Explanation(Struct, frozen=True):
 
 
 def explain_task(seen: Snapshot, task: Task, commits: Commits) -> Explanation:
-    """Return why a task is where and how it is."""
+    """Explain a task's state and placement."""
     waits = _waits(task)
     revision = _wished_of(seen, task) if waits else seen.revision_of(task)
     facts = [f"created because: {task.why}"] if task.why else []
@@ -68,7 +68,7 @@ def explain_task(seen: Snapshot, task: Task, commits: Commits) -> Explanation:
     if service is not None and service.hold is not None and waits:
         help_ = _until_it_starts(service)
     elif revision is not None and task.is_live:
-        # Where it could be: as if it were nowhere yet.
+        # Evaluate the nodes as if the task were not placed yet.
         others = seen if waits else seen.with_changes((Delete("task", task.id),), version=seen.version + 1)
         homes = awaited_homes(seen, (task,)) if waits else ()
         groups = home_groups(seen, revision, homes) if homes else node_groups(others, revision)
@@ -136,7 +136,7 @@ def explain_service(seen: Snapshot, service: Service, commits: Commits) -> Expla
         if waiting:
             help_ += data_remedies(seen, revision, homes) if homes else remedies(seen, revision, groups)
     if status.state in (UpdateState.PAUSED, UpdateState.ROLLBACK_PAUSED):
-        help_.append(f"Mend it and update again, or go back: `pyswarm service rollback {service.spec.name}`.")
+        help_.append(f"Fix it and update again, or go back: `pyswarm service rollback {service.spec.name}`.")
     if failed and counts.running < counts.desired:
         help_.append(f"Read its output: `pyswarm service logs {service.spec.name}`.")
     conditions = conditions_of_tasks(seen, tasks)
@@ -198,14 +198,14 @@ def explain_node(seen: Snapshot, node: Node, commits: Commits) -> Explanation:
 
 
 def _until_it_starts(service: Service) -> tuple[str, ...]:
-    """Return what helps a service that waits for others before it starts: no node is to blame."""
+    """Return the remedies for a service that waits for its dependencies rather than for a node."""
     if service.hold is not None and service.hold.remedy:
         return (service.hold.remedy,)
     return tuple(f"See how {each.service} gets on: `pyswarm why {each.service}`." for each in service.spec.depends_on)
 
 
 def _wished_of(seen: Snapshot, task: Task) -> Revision | None:
-    """Return what the task's service wishes at present: what was corrected already is no advice for one that waits."""
+    """Return the service's current revision, so that a waiting task gets no advice about what is already corrected."""
     service = seen.service(task.service_id)
     present = None if service is None else seen.revision(revision_id(service.id, service.spec_version))
     return present if present is not None else seen.revision_of(task)
@@ -250,7 +250,7 @@ def _schedule_facts(service: Service) -> list[str]:
 
 
 def _move_facts(seen: Snapshot, service: Service, tasks: Sequence[Task]) -> list[str]:
-    """What is to be moved, and whether the budget leaves room for it."""
+    """Describe the tasks that are to be moved, and whether the disruption budget allows it."""
     drained = {node.id for node in seen.nodes() if is_drained(node)}
     leaving = [t for t in tasks if t.is_live and (t.move is not None or t.node_id in drained)]
     if not leaving or service.spec.mode.replicated is None:

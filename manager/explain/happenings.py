@@ -1,7 +1,7 @@
-"""What an event of the store means to people: its type, what was done, and the attributes that changed (pure).
+"""Translate store events into the user-facing events of `pyswarm events`: type, action and changed attributes (pure).
 
 Types, actions and attributes are Docker's where Docker has them (`state.old`, `availability.new`, `replicas.new`).
-Events that change nothing people know of are left out.
+Store events that change nothing visible to users are left out.
 """
 
 from collections.abc import Iterator, Mapping, Sequence
@@ -40,8 +40,8 @@ class Happening(Struct, frozen=True):
 
 
 def happenings(events: Sequence[Event], seen: Snapshot) -> list[Happening]:
-    """Return what the events of one commit mean; `seen` is the view after it."""
-    # What goes with its service in one commit is still to be called by its name.
+    """Return the user-facing events of one commit; `snapshot` is the state after it."""
+    # A task that is deleted in the same commit as its service must still be reported by name.
     gone = {e.object.service_id: e.object.service_name for e in events if isinstance(e.object, Revision)}
     result: list[Happening] = []
     for event in events:
@@ -64,7 +64,7 @@ def _condition_events(old: Node, new: Node) -> Iterator[Happening]:
 
 
 def _happening(event: Event, seen: Snapshot, gone: Mapping[str, str]) -> Happening | None:
-    """Return what an event means; None for kinds that nobody follows and for changes of no interest."""
+    """Translate one event; None for kinds that are not reported and for changes of no interest."""
     if isinstance(event.object, Network):
         return _of_network(event, event.object)
     if isinstance(event.object, Attachment):
@@ -80,7 +80,7 @@ def _happening(event: Event, seen: Snapshot, gone: Mapping[str, str]) -> Happeni
 
 
 def _of_network(event: Event, network: Network) -> Happening | None:
-    """To people a network is removed when it begins to go, and made anew when it is taken back."""
+    """To users, a network is removed when its removal begins, and created again when the removal is undone."""
     was_there = isinstance(event.old, Network) and not event.old.is_going
     is_there = event.action != "delete" and not network.is_going
     if was_there == is_there:

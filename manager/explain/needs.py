@@ -1,8 +1,8 @@
-"""Which paths a service needs on its node, which nodes to ask for them, and what their answers come to (pure).
+"""Check the host paths that a service needs: which paths, which nodes to query, and the resulting warnings (pure).
 
-Only what makes every task fail at its start counts: the source of a bind mount, a device, the directory or disk behind
-a volume, the socket of a volume plugin or of a log driver. A path with a placeholder differs from task to task and is
-left out. `manager/api/needs.py` does the asking.
+Only paths whose absence makes every task fail to start count: the source of a bind mount, a device, the directory or
+disk behind a volume, and the socket of a volume plugin or log driver. A path with a placeholder differs from task to
+task and is left out. `manager/api/needs.py` queries the nodes.
 """
 
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
@@ -25,7 +25,7 @@ from pyswarm.proto.model.spec import LogDriver, Mount, ServiceSpec, TaskSpec
 from pyswarm.proto.model.states import Availability, MountType
 
 NODES_ASKED_MAX = 100
-"""For one service. Where a hundred nodes lack a path, people want to know, whatever the other thousands have."""
+"""For one service. If a hundred nodes lack a path, the user wants to know, whatever the other thousands have."""
 
 Answers = Mapping[str, Collection[str]]
 """The paths that nodes lack, by their ids."""
@@ -43,7 +43,7 @@ class Need(Struct, frozen=True):
 
 
 class Inquiry(Struct, frozen=True):
-    """What is to be found out for one service; `is_of_all`: `nodes` are all that it may run on."""
+    """What to check for one service. `covers_all_nodes`: `nodes` are all the nodes that it may run on."""
 
     service: str
     needs: tuple[Need, ...]
@@ -77,7 +77,7 @@ def inquiries(specs: Iterable[ServiceSpec], nodes: Iterable[Node]) -> list[Inqui
 
 
 def paths_by_node(wanted: Iterable[Inquiry]) -> dict[str, set[str]]:
-    """Return all that each node may be asked for, so that it is asked once."""
+    """Return all the paths to check on each node, so that a node is queried only once."""
     found: dict[str, set[str]] = {}
     for inquiry in wanted:
         paths = [path for need in inquiry.needs for path in need.paths]
@@ -140,7 +140,7 @@ def _of_log(wanted: LogDriver) -> Need | None:
 
 
 def _allowed(template: TaskSpec, active: Mapping[str, Node], facts: Facts) -> Iterator[Node]:
-    """Yield the nodes that the scheduler may choose; whether they have room just now does not count."""
+    """Yield the nodes that the scheduler may choose, regardless of their free capacity."""
     meant, revision = facts.meant(template.placement.constraints), Revision("", task_template=template)
     for node in active.values() if meant is None else map(active.__getitem__, meant):
         info = NodeInfo(node, node.description.resources)

@@ -1,7 +1,7 @@
-"""What networks have to do with how a task, a service or a node is, and what would help (pure).
+"""The network-related facts and remedies in the explanation of a task, a service or a node (pure).
 
-Which nodes cannot carry a network is a filter's verdict (verdicts.py). Here are addresses, networks that are full, and
-what nodes say keeps packets from their way.
+This covers addresses, full networks, and the network problems that nodes report. Whether a node supports a network is a
+filter's verdict (verdicts.py).
 """
 
 from collections.abc import Iterable, Sequence
@@ -22,7 +22,7 @@ from pyswarm.proto.model.spec import TaskSpec
 from pyswarm.proto.model.states import PublishMode, TaskState
 
 TROUBLES_MAX: Final = 10
-"""Told at once: a port that a firewall closes is the trouble of every node."""
+"""How many problems are shown: a port that a firewall blocks is a problem on every node."""
 
 
 class Findings(Struct, frozen=True):
@@ -34,7 +34,7 @@ class Findings(Struct, frozen=True):
 
 
 def networks_of_task(seen: Snapshot, task: Task) -> Findings:
-    """Return a task's networks and addresses, what keeps it from one, and the troubles of its node."""
+    """Return a task's networks and addresses, why it lacks an address, and its node's network problems."""
     revision = seen.revision_of(task)
     if revision is None:
         return Findings()
@@ -54,7 +54,7 @@ def networks_of_task(seen: Snapshot, task: Task) -> Findings:
 
 
 def networks_of_service(seen: Snapshot, service: Service, tasks: Sequence[Task]) -> Findings:
-    """Return a service's networks and virtual addresses, which are full, and the troubles of the nodes it concerns."""
+    """Return a service's networks and virtual IPs, which networks are full, and the network problems of its nodes."""
     template = service.spec.task_template
     virtual = {each.network_id: each.address for each in service.virtual_addresses}
     facts = [
@@ -71,7 +71,7 @@ def networks_of_service(seen: Snapshot, service: Service, tasks: Sequence[Task])
 
 
 def networks_of_node(node: Node) -> Findings:
-    """Return why a node that knows networks carries none, and its troubles."""
+    """Return why a node with network support takes no tasks with networks, and its network problems."""
     lacks = why_not_carried(node, Need.OVERLAY) if node.description.data_path is not None else ""
     return Findings((f"takes no tasks with networks: {lacks}",) if lacks else ()) + _troubles([node])
 
@@ -116,9 +116,9 @@ def _counted(count: int, what: str) -> str:
 
 
 def _troubles(nodes: Iterable[Node]) -> Findings:
-    # What a node said before it fell silent is no longer known to be so.
+    # What a lost node last reported may no longer be true.
     found = [(node, trouble) for node in nodes if not is_lost(node) for trouble in node.status.network_troubles]
     facts = [f"node {node_name(node)}: {trouble.what}" for node, trouble in found[:TROUBLES_MAX]]
     if len(found) > TROUBLES_MAX:
-        facts.append(f"nodes have {len(found) - TROUBLES_MAX} more troubles with their network")
+        facts.append(f"nodes have {len(found) - TROUBLES_MAX} more network problems")
     return Findings(tuple(facts), tuple(trouble.remedy for _, trouble in found[:TROUBLES_MAX] if trouble.remedy))

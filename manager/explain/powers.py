@@ -1,6 +1,6 @@
-"""Where a service can run that asks for more than some nodes allow, and what a stack has to do without (pure).
+"""Check a service's privileges against the node policies: where it can run, and which stack file keys to skip (pure).
 
-Only what nodes have said of themselves is looked at: nobody is asked. `manager/api/needs.py` hands the answers out.
+Only the nodes' stored descriptions are used; no node is queried. `manager/api/needs.py` serves the results.
 """
 
 from collections.abc import Collection, Iterable, Sequence
@@ -21,16 +21,16 @@ _NAMED_MAX = 5
 
 
 class Fit(Struct, frozen=True):
-    """The keys of a stack file that are to be passed over for a service, and the words for it."""
+    """The stack file keys to skip for a service, and the warning about it."""
 
     keys: tuple[str, ...] = ()
     warning: str = ""
 
 
 class Places:
-    """The cluster's nodes, also those that are away for now: what a stack gets must not depend on the moment.
+    """The cluster's nodes, including those that are temporarily down: what a stack gets must not depend on timing.
 
-    Nodes that say the same are looked at together, and so are services that ask for the same.
+    Nodes with the same policy are evaluated together, and so are services with the same placement.
     """
 
     def __init__(self, nodes: Iterable[Node]) -> None:
@@ -39,7 +39,7 @@ class Places:
         self._alike: dict[object, list[list[Node]]] = {}
 
     def warnings_of(self, spec: ServiceSpec) -> list[str]:
-        """Return where a valid service can run, if that is not wherever its constraints let it."""
+        """Return where a valid service can run, if node policies restrict it beyond its constraints."""
         powers = powers_of(spec.task_template.container_spec)
         groups = self._groups(spec.task_template) if powers else []
         closed = [group for group in groups if refused(powers, group[0].description)]
@@ -55,10 +55,11 @@ class Places:
         return [f"service {spec.name} will wait for a node: {advice}{hint}"]
 
     def fit(self, spec: ServiceSpec, deployed: ContainerSpec | None, at: Collection[str] = ()) -> Fit:
-        """Return which of the keys that were once ignored have to be so still, for the service to run as it did then.
+        """Return which of the formerly ignored keys must still be skipped for the service to keep running as before.
 
-        What it has already is never taken away: a node that has forbidden it since must not restart it without. `at`
-        are the nodes of its tasks, where it has to stay if it has mounts, as a global service has to on all.
+        What the service already has is never taken away: a node that has since forbidden it must not restart the
+        service without it. `at` are the nodes of its tasks. A service with mounts has to stay on them, as a global
+        service has to on all nodes.
         """
         container = spec.task_template.container_spec
         has = () if deployed is None else parts_of(deployed)
@@ -87,7 +88,7 @@ class Places:
         return Fit(keys, f"service {spec.name} runs without {', '.join(keys)}: {advice} Then deploy again.")
 
     def _groups(self, template: TaskSpec) -> list[list[Node]]:
-        """Return the nodes that meet a service's constraints, those together that allow and have the same."""
+        """Return the nodes that meet a service's constraints, grouped by equal policy and GPU support."""
         key = template.placement.constraints, template.placement.platforms
         if key not in self._alike:
             meant, revision = self._facts.meant(key[0]), Revision("", task_template=template)

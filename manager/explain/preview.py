@@ -1,9 +1,8 @@
-"""What a change of services would come to: which tasks would start, stop and stay, and where (pure).
+"""Dry run of a change to services: which tasks would start, stop and stay, and on which nodes (pure).
 
-The real decisions are taken on a view that nobody else sees, with agents that do at once what they are told, on a clock
-that jumps from one moment to the next. Nothing is written. What cannot be foreseen (a task that fails, other changes
-meanwhile) is not: the tasks of a preview never fail. Of an update the nodes are the likely ones: where several would
-do, it depends on when the old tasks end.
+The real orchestrator and scheduler run on a private snapshot, with simulated agents that obey at once and a virtual
+clock. Nothing is written. Task failures and concurrent changes cannot be predicted, so tasks never fail in a preview.
+For an update the nodes are only the likely ones: where several would do, the choice depends on when the old tasks end.
 """
 
 from collections.abc import Collection, Iterator, Sequence
@@ -23,7 +22,7 @@ from pyswarm.proto.model.states import TaskState
 
 ROUNDS_MAX = 600
 STEPS_OF_AN_UPDATE = 12
-"""An update of many tasks is foreseen in larger steps than it will take."""
+"""An update of many tasks is simulated in larger steps than it will really take."""
 
 
 class Placed(Struct, frozen=True):
@@ -89,7 +88,7 @@ class _Future:
         plan = reconcile(self.seen, service, now=self.now, new_id=lambda: next(self._ids))
         self._apply(plan.changes)
         if service.spec.schedule is not None and not plan.changes:
-            return None  # what its future moments bring is not foreseen
+            return None  # future scheduled runs are not predicted
         return self.now + 0.01 if plan.changes else plan.look_again_at
 
     def _place(self) -> None:
@@ -99,7 +98,7 @@ class _Future:
         self._apply(schedule(self.seen, waiting, now=self.now, table=self.table).changes)
 
     def _obey(self) -> Iterator[Change]:
-        """Agents do what they are told, at once."""
+        """Simulate agents that reach the desired state at once."""
         for id in self._service_ids:
             for task in self.seen.tasks_of_service(id):
                 state = _obeyed(task)
@@ -119,7 +118,7 @@ class _Future:
                 self.table.other_changed(event)
 
     def _let_start(self, service_id: str) -> None:
-        """What a service depends on may take any time, and changes nothing about its places."""
+        """Dependencies may take any time to start, and do not affect the service's placement."""
         service = self.seen.service(service_id)
         if service is not None and service.hold is not None:
             spec = replace(service.spec, depends_on=())

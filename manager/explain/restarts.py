@@ -1,4 +1,4 @@
-"""What `why` says about slots whose task has ended: when the next one starts, or why none does (pure).
+"""Explain slots whose task has ended, for `why`: when the next task starts, or why none does (pure).
 
 The decisions are those of `orchestrator/restart.py`; this names the setting behind each.
 """
@@ -77,7 +77,7 @@ def _effective_policy(service: Service) -> RestartPolicy:
 
 
 def _decision(service: Service, slot: Slot, policy: RestartPolicy) -> RestartDecision | None:
-    """Return what the restart policy says; None where it has no say."""
+    """Return the restart policy's decision; None where the policy does not apply."""
     last = slot.newest
     if last.state.is_failure or last.state is TaskState.COMPLETE:
         return after_death(slot, last, policy, now=last.status.timestamp)

@@ -1,7 +1,7 @@
-"""What has happened to an object, step by step, each with its index, its moment and its cause (pure).
+"""The history of an object, step by step, each with its store index, timestamp and cause (pure).
 
-Told from the commits that a manager remembers; what is older is told from the object alone: why it was made, and why
-it shall stop, are stored in a task.
+It is built from the commits that a manager still has in memory. Older history comes from the object alone: a task
+stores why it was created and why it is to stop.
 """
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
@@ -27,14 +27,14 @@ class StoryStep(Struct, frozen=True):
 
 
 def story_of(subject: Object, commits: Commits, node_names: Mapping[str, str]) -> tuple[StoryStep, ...]:
-    """Return the steps of one object, oldest first; `node_names` are what people call the nodes, by id."""
+    """Return the steps of one object, oldest first. `node_names` are the nodes' display names, by id."""
     return stories_of([subject], commits, node_names)[subject.id]
 
 
 def stories_of(
     subjects: Iterable[Object], commits: Commits, node_names: Mapping[str, str]
 ) -> dict[str, tuple[StoryStep, ...]]:
-    """Return the steps of each object by its id: one walk over what is remembered."""
+    """Return the steps of each object by its id, in one pass over the commits."""
     known = {subject.id: subject for subject in subjects}
     steps: dict[str, list[StoryStep]] = {id: [] for id in known}
     whole: set[str] = set()
@@ -124,7 +124,7 @@ def _service_steps(version: int, new: Service, old: Service | None) -> Iterator[
 
 
 def _remembered(subject: Object, steps: list[StoryStep]) -> Iterator[StoryStep]:
-    """What the object itself tells of the time before the first remembered step."""
+    """Yield what the object's own fields show of the time before the first step in `steps`."""
     yield StoryStep(0, subject.created_at, "created", subject.why if isinstance(subject, Task) else "")
     if steps or not isinstance(subject, Task):
         return

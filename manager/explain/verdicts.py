@@ -1,7 +1,7 @@
-"""What every filter says of every node about a task, nodes with the same verdicts together, and what would help (pure).
+"""Every scheduler filter's verdict on every node for a task, grouped by equal verdicts, with remedies (pure).
 
-For people who ask why: it walks over all nodes and all tasks, which a decision never does. The filters are those that
-decide (filters.py), so an explanation cannot differ from what happens.
+This serves `why`, and walks over all nodes and all tasks, which scheduling never does. It calls the scheduler's own
+filters (filters.py), so an explanation cannot differ from the real decision.
 """
 
 from collections.abc import Mapping, Sequence
@@ -50,20 +50,20 @@ NAMES: Mapping[str, str] = {
     CONDITIONS[0]: "conditions",
     AFFINITY: "affinity",
 }
-"""What the filters are called, in the order in which they are asked."""
+"""The filters' display names, in evaluation order."""
 
 EXCLUSIVE_MOUNT = "exclusive mount"
 
 
 class Verdict(Struct, frozen=True):
-    """What one filter says; `refusal` is why not, "" when it lets the task in."""
+    """One filter's verdict. `refusal` is the reason for rejecting the node, or "" if the filter accepts it."""
 
     filter: str
     refusal: str = ""
 
 
 class NodeGroup(Struct, frozen=True):
-    """Nodes of which all filters say the same."""
+    """Nodes on which all filters have the same verdicts."""
 
     nodes: tuple[str, ...]
     verdicts: tuple[Verdict, ...]
@@ -74,7 +74,7 @@ class NodeGroup(Struct, frozen=True):
 
 
 def node_groups(seen: Snapshot, revision: Revision) -> tuple[NodeGroup, ...]:
-    """Return the verdicts on every node for one more task of a revision, those that are nearest to a yes first."""
+    """Return the verdicts on every node for one more task of a revision, the groups with the fewest refusals first."""
     table = NodeTable(seen)
     company = company_for(seen, revision, table)
     found: dict[tuple[Verdict, ...], list[str]] = {}
@@ -85,7 +85,7 @@ def node_groups(seen: Snapshot, revision: Revision) -> tuple[NodeGroup, ...]:
 
 
 def remedies(seen: Snapshot, revision: Revision, groups: Sequence[NodeGroup]) -> tuple[str, ...]:
-    """Return what would let a task in: for the nodes that the fewest filters refuse, one way for each of these."""
+    """Return remedies for the nodes that the fewest filters reject, one for each such filter."""
     if not groups:
         return ("Join a node to the cluster: `pyswarm join-token worker` tells how.",)
     if not groups[0].refusals:
@@ -102,7 +102,7 @@ def remedies(seen: Snapshot, revision: Revision, groups: Sequence[NodeGroup]) ->
 
 
 def verdicts_on(info: NodeInfo, revision: Revision, company: Company | None) -> tuple[Verdict, ...]:
-    """Return what each filter says of one node."""
+    """Return each filter's verdict on one node."""
     found = [
         Verdict(NAMES[reason], "" if admits(info, revision) else _detail(reason, info, revision))
         for reason, admits in ALL

@@ -1,1 +1,3 @@
-"""Edge: loops that live while this manager leads. Entered when elected and caught up, cancelled at once on loss."""
+"""The leader's control loops (I/O). They start once this manager is elected and caught up, and are
+cancelled on loss.
+"""

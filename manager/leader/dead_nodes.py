@@ -16,7 +16,7 @@ from pyswarm.proto.log import get_logger
 log = get_logger(__name__)
 
 LOOK_SECONDS = 5.0
-"""Nothing waits for a removal, and a look at thousands of nodes costs less than following all their changes."""
+"""Nothing waits for a removal, and polling thousands of nodes costs less than following all their changes."""
 
 
 async def remove_dead_nodes(store: Store, writer: Writer, consensus: Consensus, clock: Clock) -> None:
@@ -26,7 +26,7 @@ async def remove_dead_nodes(store: Store, writer: Writer, consensus: Consensus, 
         await asyncio.sleep(LOOK_SECONDS)
         for node_id in [node.id for node in store.view.nodes() if is_lost(node)]:
             if jumps.has_jumped():
-                began = clock.monotonic()  # stored moments no longer say how long a node has been down
+                began = clock.monotonic()  # stored timestamps no longer show how long a node has been down
             # Counted back from now: a clock that is set forward must not make this leader seem older than it is.
             now = clock.now()
             since = now - (clock.monotonic() - began)

@@ -1,6 +1,6 @@
-"""What the leader's loop has to look at, as commits point to it, and when to look by itself (pure but for itself).
+"""The leader loop's work queue: the services and nodes that commits have made dirty, and timed rechecks (no I/O).
 
-A commit costs as much as its events and the tasks of the nodes in them, however many services there are.
+The cost of a commit is proportional to its events and the tasks of the nodes in them, not to the number of services.
 """
 
 from collections import defaultdict
@@ -19,14 +19,14 @@ class Dirty:
     nodes: set[str] = field(default_factory=set)
     """Nodes that may have less than is reserved on them."""
     moments: dict[str, float] = field(default_factory=dict)
-    """When a service is to be looked at by itself."""
+    """By service: when to recheck it even if nothing is written."""
     _of_all_nodes: set[str] = field(default_factory=set)
-    """Services that any node concerns, whether it has a task of theirs or not."""
+    """Services that a change of any node affects, whether or not the node has one of their tasks."""
     _held: defaultdict[str, set[str]] = field(default_factory=lambda: defaultdict(set))
     """Services that wait for another one before they start, by its name."""
 
     def everything(self, seen: Snapshot) -> None:
-        """Look at all there is: the beginning."""
+        """Mark everything as dirty, for the initial pass."""
         for service in seen.services():
             self._look_at(service)
         self.services |= seen.services_with_tasks()
@@ -46,7 +46,7 @@ class Dirty:
                 is_place_changed = True
                 self._after_node(subject, event.old, commit.snapshot)
             if self._held and isinstance(subject, Task):
-                # How far a task has come is no news to its own service.
+                # A task's progress may matter to dependent services even if it does not to its own.
                 self._after_other(commit.snapshot.service(subject.service_id))
         if is_place_changed:
             self.services |= self._of_all_nodes.union(*self._held.values())

@@ -1,8 +1,8 @@
-"""The leader's loops: entered when this manager is elected and caught up, cancelled at once when it is not.
+"""The leader's reconciliation loop, and `lead`, which runs all loops from election until leadership is lost.
 
-Commits mark keys dirty; a pass takes the view, asks the pure deciders about each dirty key, and writes their plans.
-What an event said does not matter, only where it pointed: missed and doubled events are harmless. Moments at which a
-decision may come out differently without a write come back as `look_again_at` and are kept in one timer.
+Commits mark keys as dirty. A pass takes a snapshot, runs the pure deciders for each dirty key, and writes their plans.
+The loop is level-triggered: only the object that an event refers to matters, so missed and duplicate events are
+harmless. Times at which a decision may change without a write are returned as `look_again_at` and share one timer.
 """
 
 import asyncio
@@ -39,24 +39,25 @@ from pyswarm.proto.model.objects import Task
 log = get_logger(__name__)
 
 RETRY_SECONDS = 0.5
-"""Pause before a step that failed for a passing reason is tried again."""
+"""Pause before retrying after a transient failure."""
 
 
 NODES_AT_ONCE = 50
-"""Nodes looked at before others get their turn."""
+"""Nodes checked before yielding to the event loop."""
 
 EVENTS_IN_A_TURN = 200
-"""Events looked at before others get their turn: thousands may have come during a long decision."""
+"""Events processed before yielding to the event loop. Thousands may have arrived during a long decision."""
 
 TASKS_IN_A_TURN = 500
-"""Tasks of services decided on before others get their turn: some milliseconds."""
+"""Tasks of reconciled services before yielding to the event loop: a few milliseconds."""
 
 REST_SECONDS_MAX = 0.5
-"""After a round of decisions as long a rest as they took, up to this: what happens meanwhile is decided on at once,
-and no more than half of the event loop is the decisions'."""
+"""After a round of decisions the loop rests as long as they took, up to this limit. Changes that arrive meanwhile are
+decided together, and decisions use at most half of the event loop.
+"""
 
 SPENT_SECONDS_MAX = 0.1
-"""What one decision counts for in that: a longer one was taken beside the event loop."""
+"""The most that one decision adds to the rest: a longer one ran in a thread."""
 
 REST_SECONDS_MIN = 0.01
 """No rest after a round that took less: small services are decided on as things happen."""
@@ -80,9 +81,9 @@ class LeaderLoop:
             try:
                 await self._follow()
             except Overrun:
-                log.warning("fell behind the store: looking at everything again")
+                log.warning("fell behind the store; resyncing everything")
             except (NotLeader, Unavailable) as error:
-                # Cancelled soon if leadership is lost; otherwise a quorum is missing for the moment.
+                # Cancelled soon if leadership is lost; otherwise quorum is temporarily missing.
                 log.warning("a decision could not be written", reason=error.message)
                 await asyncio.sleep(RETRY_SECONDS)
 
@@ -92,7 +93,7 @@ class LeaderLoop:
         with commits:
             await self._aside(partial(dirty.everything, seen), tasks=seen.count("task"))
             while True:
-                # After a jump every moment that was planned by the old time is decided again.
+                # After a clock jump, every recheck that was planned by the old time is due.
                 dirty.due(math.inf if jumps.has_jumped() else self._clock.now())
                 if dirty:
                     await self._decide(dirty, commits)
@@ -118,12 +119,12 @@ class LeaderLoop:
             await self._decide_service(service_id, dirty, others)
             if tasks >= TASKS_IN_A_TURN:
                 tasks = 0
-                await asyncio.sleep(0)  # heartbeats, and people at the API, do not wait for all services
+                await asyncio.sleep(0)  # heartbeats and API requests must not wait for all services
         nodes, dirty.nodes = sorted(dirty.nodes), set()
         for number, node_id in enumerate(nodes):
             await self._decide_node(node_id, dirty)
             if number % NODES_AT_ONCE == NODES_AT_ONCE - 1:
-                await asyncio.sleep(0)  # a new leader looks at all of them: others want their turn, too
+                await asyncio.sleep(0)  # a new leader checks all nodes, and other work must run meanwhile
 
     async def _decide_small(self, dirty: Dirty, commits: Subscription, large: str) -> None:
         """Decide about small services between the parts of a large one's decision: there may be hundreds."""
@@ -144,23 +145,23 @@ class LeaderLoop:
         plan = await self._aside(decide, tasks=_tasks_in_question(seen, service_id))
         self._spent_seconds += min(self._clock.monotonic() - began, SPENT_SECONDS_MAX)
         if await self._write_late(plan, service_id, seen, others) < len(plan.changes):
-            # The world moved while we decided: its event may say nothing that is news, but ours must not get lost.
+            # The store changed while we decided. Its event may not mark the service as dirty, so do that here.
             dirty.services.add(service_id)
 
     async def _write_late(
         self, plan: Plan, service_id: str, seen: Snapshot, others: Callable[[], Awaitable[None]] | None
     ) -> int:
-        """Write what still holds of a plan about a service, decided on `seen`; return how many changes that was."""
+        """Write what is still valid of a service's plan, made on `snapshot`; return the number of changes written."""
         own: set[tuple[str, int]] = set()
         written = 0
         meanwhile = Meanwhile(service_id, seen)
         left = self._still_valid(plan.changes, meanwhile, own)
         while left:
-            # A service that is rolled back and its revision come first, and one is nothing without the other.
+            # A rolled-back service and its revision come first, and must be written together.
             part = first_part(left, service_id, seen)
             holding = self._still_valid(part, meanwhile, own)
             if len(holding) < len(part):
-                # Where nothing of a part holds, the rest may not either, as when the service has changed.
+                # If nothing of a part is valid, the rest may not be either, as when the service has changed.
                 left = (*holding, *left[len(part) :]) if holding else self._still_valid(left, meanwhile, own)
                 continue
             try:
@@ -168,7 +169,7 @@ class LeaderLoop:
             except Conflict as conflict:
                 log.debug("decision overtaken", kind=conflict.kind, id=conflict.id)
                 if self._still_valid(part, meanwhile, own) == holding:
-                    break  # not a slot that moved: decided anew as a whole
+                    break  # the conflict is not in a slot, so the whole service is decided again
             else:
                 own.update((change.object.id, version) for change in part if isinstance(change, Create | Update))
                 written += len(part)
@@ -182,8 +183,8 @@ class LeaderLoop:
     def _still_valid(
         self, changes: tuple[Change, ...], meanwhile: Meanwhile, own: Collection[tuple[str, int]]
     ) -> tuple[Change, ...]:
-        # On the loop: what is judged beside it may have changed again when it is written.
-        # The view first: of what comes after it, too much may be told, but never too little.
+        # Runs on the event loop: what a thread validates may have changed again by the time it is written. The snapshot
+        # is taken before the history is read, so the history may show too many changes but never too few.
         now = self._store.view
         if now.version != meanwhile.version:
             written: Iterable[object]
@@ -228,7 +229,7 @@ class LeaderLoop:
 
 
 async def _hear(commits: Subscription, dirty: Dirty, *, wait_seconds: float | None) -> None:
-    """Mark what the next commits point to, if there are any within that time; None waits for ever."""
+    """Mark the objects in the next commits as dirty, if any arrive within `wait_seconds`; None waits forever."""
     try:
         async with asyncio.timeout(wait_seconds):
             batch = await commits.next_batch()
@@ -244,7 +245,7 @@ async def _hear(commits: Subscription, dirty: Dirty, *, wait_seconds: float | No
 
 
 def _tasks_in_question(seen: Snapshot, service_id: str) -> int:
-    """Return about how many tasks a decision about a service looks at or makes: a new one has none yet."""
+    """Estimate how many tasks a decision on a service examines or creates. A new service has none yet."""
     there, service = seen.count_of_service(service_id), seen.service(service_id)
     if service is None:
         return there
@@ -269,9 +270,9 @@ async def lead(
     also: Iterable[Callable[[], Awaitable[None]]] = (),
     may_place: Callable[[], Awaitable[object]] | None = None,
 ) -> None:
-    """Run everything that lives while this manager leads, until cancelled; `also` are further loops.
+    """Run all of the leader's loops until cancelled; `also` are additional loops.
 
-    Long decisions are taken `aside`. No task is placed before `may_place` has returned.
+    Long decisions are run through `offload`. No task is placed before `may_place` has returned.
     """
     loop = LeaderLoop(store=store, writer=writer, clock=clock, entropy=entropy, aside=aside)
     placing = Placing(store=store, writer=writer, clock=clock, aside=aside)

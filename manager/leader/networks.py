@@ -1,6 +1,6 @@
-"""Delete going networks and the attachments of containers that have ended, while this manager leads.
+"""The leader's loop that deletes removed networks, and the attachments of containers that have ended.
 
-Follows networks and attachments, and of all tasks and nodes only those that something waits for.
+It watches networks and attachments, and only those tasks and nodes that a deletion waits for.
 """
 
 import asyncio
@@ -18,7 +18,7 @@ log = get_logger(__name__)
 RETRY_SECONDS = 0.5
 
 REST_SECONDS = 0.1
-"""Between two looks: each walks over the tasks of the going networks, which may end by thousands."""
+"""Between two passes. Each walks over the tasks of the networks being removed, which may end by the thousands."""
 
 
 async def tidy_networks(store: Store, writer: Writer) -> None:
@@ -27,10 +27,10 @@ async def tidy_networks(store: Store, writer: Writer) -> None:
         try:
             await _round(store, writer)
         except (Overrun, VersionTooOld):
-            log.debug("fell behind the store: looking at networks again")
+            log.debug("fell behind the store; rechecking networks")
         except (NotLeader, Unavailable) as error:
-            # Cancelled soon if leadership is lost; otherwise a quorum is missing for the moment.
-            log.warning("what is left of networks could not be deleted", reason=error.message)
+            # Cancelled soon if leadership is lost; otherwise quorum is temporarily missing.
+            log.warning("failed to delete removed networks or stale attachments; retrying", reason=error.message)
             await asyncio.sleep(RETRY_SECONDS)
 
 

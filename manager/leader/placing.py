@@ -1,8 +1,8 @@
-"""Place tasks that wait for a node, while this manager leads.
+"""The leader's scheduler loop: places tasks that wait for a node.
 
-Follows the store, so that the table of nodes and the set of waiting tasks are true to it at the cost of what changes.
-A round decides on some tasks, writes, and looks at what came back before the next; what a decision booked and could
-not write is taken back. A task that fits nowhere is tried again when a node or what a node holds changes.
+It follows store events, so the node table and the set of waiting tasks are updated incrementally. A round schedules
+some tasks, writes, and processes the resulting events before the next round. Reservations that could not be written are
+rolled back. A task that fits nowhere is retried when a node or a node's tasks change.
 """
 
 import asyncio
@@ -22,13 +22,13 @@ from pyswarm.proto.log import get_logger
 log = get_logger(__name__)
 
 TASKS_PER_ROUND = 10_000
-"""Tasks decided on before looking at the store again: what happens meanwhile must not wait for long."""
+"""Tasks scheduled before store events are processed again, so that those do not wait long."""
 
 TASKS_IN_A_TURN = 2_000
-"""Tasks decided on before the store is looked at again: some hundredths of a second."""
+"""Tasks scheduled on one snapshot: a few hundredths of a second."""
 
 EVENTS_IN_A_TURN = 200
-"""Events looked at before others get their turn."""
+"""Events processed before yielding to the event loop."""
 
 RETRY_SECONDS = 0.5
 
@@ -53,9 +53,9 @@ class Placing:
             try:
                 await self._follow()
             except Overrun:
-                log.warning("the scheduler fell behind the store: looking at everything again")
+                log.warning("the scheduler fell behind the store; resyncing everything")
             except (NotLeader, Unavailable) as error:
-                # Cancelled soon if leadership is lost; otherwise a quorum is missing for the moment.
+                # Cancelled soon if leadership is lost; otherwise quorum is temporarily missing.
                 log.warning("placements could not be written", reason=error.message)
                 await asyncio.sleep(RETRY_SECONDS)
 
@@ -86,7 +86,7 @@ class Placing:
             work.decided(tasks, decided, seen)
             changes += decided
             await asyncio.sleep(0)
-        # Side by side what goes to one node: the fewer nodes an entry concerns, the less its indexes and streams cost.
+        # Group by node: the fewer nodes a Raft entry concerns, the less its indexes and streams cost.
         changes.sort(key=_NODE_OF)
         try:
             outcome = await self._writer.write_batch(changes, are_stamped=True)

@@ -1,11 +1,11 @@
-"""Make nodes what their spec says: promote and demote, one at a time (pure decision, small edge).
+"""Promote and demote nodes to the role in their spec, one at a time.
 
-Runs beside the other loops of a leader: a manager that cannot be removed for now delays no decision about services. And
-no other change of roles: each is tried once before the same is tried again.
+This runs beside the leader's other loops, so a manager that cannot be removed yet delays no decision on services. Nor
+does it delay other role changes: each is tried once before any is retried.
 
-The order matters (swarm mistake 50). Promotion: the stored role first, then the certificate (the node renews it
-when it is told), then the node joins the consensus group by itself. Demotion: out of the group first, then the role,
-then the certificate. A leader that is to be demoted hands leadership on and leaves the rest to its successor.
+The order matters (swarm mistake 50). Promotion: first the stored role, then the certificate (the node renews it when
+notified), then the node joins the Raft group by itself. Demotion: first out of the group, then the role, then the
+certificate. A leader that is to be demoted transfers leadership and leaves the rest to its successor.
 """
 
 import asyncio
@@ -51,9 +51,9 @@ def check_demotion(seen: Snapshot, node_id: str, reachable: Collection[str]) -> 
 
 
 def next_role_change(seen: Snapshot, *, tried: Collection[str] = ()) -> Node | None:
-    """Return a node whose role is not what its spec says, and whose id is none of `tried`.
+    """Return a node whose role differs from its spec, and whose id is not in `tried`.
 
-    Promotions first, so that demotions find a quorum.
+    Promotions come first, so that demotions find a quorum.
     """
     differing = [n for n in seen.nodes() if _is_to_change(n) and n.id not in tried]
     return min(differing, key=lambda n: (n.spec.role is not Role.MANAGER, n.id), default=None)
@@ -64,7 +64,7 @@ def _is_to_change(node: Node) -> bool:
 
 
 class RoleChanges:
-    """Sees to it while this manager leads that nodes get the role their spec says."""
+    """The leader's loop that gives nodes the role in their spec."""
 
     def __init__(self, *, store: Store, writer: Writer, consensus: Consensus) -> None:
         self._store = store
@@ -81,13 +81,13 @@ class RoleChanges:
                         is_done = await self._try_each()
                         await _until_wanted(commits, seconds=None if is_done else RETRY_SECONDS)
                 except Overrun:
-                    log.info("looking at the roles of all nodes again: changes were missed")
+                    log.info("missed node changes; rechecking the roles of all nodes")
 
     async def _try_each(self) -> bool:
         """Try every change that is wanted once, one after the other; return whether all could be made."""
         tried: set[str] = set()
         is_done = True
-        # Looked for anew each time: what was wanted when this began may have been taken back.
+        # Searched again each time, because a requested change may have been reverted meanwhile.
         while (node := next_role_change(self._store.view, tried=tried)) is not None:
             tried.add(node.id)
             try:

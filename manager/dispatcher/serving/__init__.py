@@ -1,1 +1,1 @@
-"""The dispatcher's edge: agents' sessions on the wire, and the writing of what they say. It decides nothing."""
+"""The dispatcher's I/O layer: agents' gRPC sessions, and writing their reports to the store. It decides nothing."""

@@ -1,7 +1,7 @@
-"""Tell one session's agent what its node must hold whenever that changes: the whole set first, then the differences.
+"""Send a node's assignments to its agent whenever they change: the complete set first, then incremental updates.
 
-It looks at the node's tasks only when one of them has changed, and not for news of networks. How what it finds is put
-into messages is messages.py's matter, when they are written session.py's.
+The node's tasks are recomputed only when one of them has changed, not for network updates. messages.py encodes the
+result and session.py writes it to the stream.
 """
 
 import asyncio
@@ -20,12 +20,14 @@ from pyswarm.proto.v1 import dispatcher_pb2 as pb
 
 
 class Assigner:
-    """Make it once the session is registered."""
+    """Create it after the session is registered."""
 
     def __init__(
         self, edge: DispatcherEdge, node_id: str, session_id: str, kinds: Collection[str], layers_port: int = 0
     ) -> None:
-        """`kinds` is what the agent says it can be told to hold, `layers_port` where it hands images on."""
+        """`kinds` are the assignment kinds that the agent supports; `layers_port` is where it serves images
+        to peers.
+        """
         self._edge = edge
         self._node_id = node_id
         self._session_id = session_id
@@ -36,18 +38,18 @@ class Assigner:
         self._registered_at = node.version if node is not None else 0
         self.told = Assignments()
         self.woken = asyncio.Event()
-        """Set while there may be something to tell."""
+        """Set while there may be something to send."""
         self._heard = Heard(node_id, kinds)
         self._sequence = 0
         self._have_tasks_changed = True
         self._is_urgent = asyncio.Event()
         self._is_due = asyncio.Event()
-        """Set while there is more to tell than news of networks that nobody waits for, or their turn has come."""
+        """Set while there is more to send than throttled network updates, or when their send slot has come."""
         self._is_due.set()
         self._turn = float("-inf")
 
     async def run(self, say: Callable[[pb.SessionResponse, bool], Awaitable[None]]) -> None:
-        """Have each message said, with whether it is the last of its parts, until cancelled."""
+        """Pass each message to `send`, with whether it is the last of its parts, until cancelled."""
         edge = self._edge
         with self.listening():
             while True:
@@ -70,7 +72,7 @@ class Assigner:
 
     @contextmanager
     def listening(self) -> Iterator[None]:
-        """Be woken, and be waited for by tasks that are to stop."""
+        """Subscribe to wake-ups, and register as a session whose receipts stopping tasks wait for."""
         networks, who = self._edge.networks, (self._node_id, self._session_id)
         stop = self._edge.listen(self._node_id, self._hear)
         networks.releases.opened(*who)
@@ -89,7 +91,7 @@ class Assigner:
             networks.release(networks.releases.closed(*who))
 
     def look(self) -> Due | None:
-        """Return what the agent is to be told now, and count it as told."""
+        """Return what to send to the agent now, and record it as sent."""
         self.woken.clear()
         self._is_urgent.clear()
         table, releases = self._edge.networks.table, self._edge.networks.releases
@@ -125,7 +127,9 @@ class Assigner:
         self.woken.set()
 
     async def _stand_in_line(self) -> None:
-        """Wait until there is more than news of networks, or for their turn. A place outlasts other messages."""
+        """Wait for a send slot, or until there is more than network updates to send. A reserved slot outlasts other
+        messages.
+        """
         if self._is_due.is_set():
             return
         if self._turn <= (now := asyncio.get_running_loop().time()):
@@ -134,7 +138,7 @@ class Assigner:
             await _until(self._is_due, seconds_max=self._turn - now)
 
     async def _rest(self, seconds: float) -> None:
-        """Wait so long for more to tell, unless a task waits for its stop."""
+        """Wait up to `seconds` to batch more changes, unless a task is waiting to stop."""
         await _until(self._is_urgent, seconds_max=seconds)
 
 

@@ -1,6 +1,6 @@
-"""The agents' clocks as the leader knows them: their offsets, the ClockSkew condition, and whom a clock keeps away.
+"""Track the agents' clocks on the leader: their offsets, the ClockSkew condition, and nodes locked out by clock skew.
 
-manager/clock/monitor.py says which time is right; manager/dispatcher/clock_skew.py decides on the condition.
+manager/clock/monitor.py determines the reference time; manager/dispatcher/clock_skew.py decides on the condition.
 """
 
 import math
@@ -64,9 +64,9 @@ class ClockWatch:
                 self._node_writer.observe_condition(node_id, CLOCK_SKEW, condition)
 
     def excuses_silence(self, node_id: str) -> bool:
-        """Return whether a silent node may be alive, and kept from its session by a clock or its expired certificate.
+        """Return whether a timed-out node may be alive, but locked out by clock skew or its expired certificate.
 
-        A failed TLS handshake shows nobody which node it was, so this is inferred. Where the node itself has to act, it
+        A failed TLS handshake does not identify the node, so this is inferred. Where the node itself has to act, it
         gets as long as after an outage.
         """
         now = self._clock.now()

@@ -1,4 +1,4 @@
-"""What a node says of itself when it joins and whenever it opens a session: taken if managers can keep it."""
+"""Validate the description that a node sends when it joins and whenever it opens a session."""
 
 from typing import Final
 
@@ -14,7 +14,7 @@ from pyswarm.proto.model.objects import NodeDescription
 from pyswarm.proto.v1 import ca_pb2, dispatcher_pb2
 
 SAID_BYTES_MAX: Final = 64 * 1024
-"""Managers write it again with each change of the node: one that did not fit an entry would end every leader."""
+"""Managers rewrite it with each change of the node, so one too large for a Raft entry would bring down every leader."""
 
 _NEWER_FIELDS: Final = tuple(
     (field.name, since, getattr(NodeDescription(), field.name))

@@ -1,6 +1,6 @@
-"""What serves the agents while this manager leads: who is there, whom a commit concerns, what is reported.
+"""The leader's dispatcher: owns the agents' sessions, routes store commits to them, and collects their reports.
 
-One subscription to the store serves every agent: an event wakes only the session of the node it concerns (assigner.py).
+One store subscription serves every agent: an event wakes only the session of the node it concerns (assigner.py).
 """
 
 import asyncio
@@ -37,28 +37,31 @@ log = get_logger(__name__)
 T = TypeVar("T")
 
 EVENTS_IN_A_TURN = 500
-"""Events routed before others get their turn."""
+"""Events routed before yielding to the event loop."""
 
 FEW_NODES = 2
 """With no more sessions than that, a node that comes or goes may decide whether another is alone."""
 
 SESSIONS_IN_A_TURN = 8
-"""Sessions that look at their assignments at once: a commit may concern all nodes, and heartbeats are to be answered
-meanwhile."""
+"""Sessions that compute their assignments concurrently. A commit may concern all nodes, and heartbeats must be answered
+meanwhile.
+"""
 
 SESSIONS_TOLD_IN_A_TURN = 100
-"""Sessions that hear of other managers before others get their turn: each writes to its agent then."""
+"""Sessions notified of a changed manager list before yielding to the event loop. Each then writes to its agent."""
 
 SESSIONS_ENDED_IN_A_TURN = 50
-"""Sessions that end before others get their turn, when this manager leads no longer."""
+"""Sessions ended before yielding to the event loop, when leadership is lost."""
 
 ASSIGNMENTS_PER_SECOND_MAX = 2_000
-"""Messages with assignments in all sessions together, after the first in each: tasks that are placed one after the
-other on thousands of nodes travel together, as many as go to one node."""
+"""Assignment messages across all sessions, not counting each session's first. Tasks that are placed one by one on
+thousands of nodes are thus batched by node.
+"""
 
 REPORTS_PER_SECOND_MAX = 1_000
-"""Requests with reports of all nodes together, after the first of each: when thousands of agents have something to tell
-at once, each of them tells more at a time."""
+"""Report requests across all nodes, not counting each node's first. When thousands of agents report at once, each sends
+larger batches.
+"""
 
 
 class DispatcherEdge:
@@ -67,7 +70,7 @@ class DispatcherEdge:
     def __init__(
         self, *, store: Store, writer: Writer, clock: Clock, entropy: Entropy, after_outage: bool = False
     ) -> None:
-        """`after_outage`: no manager could be heard before this one led."""
+        """`after_outage`: no manager was reachable before this one became leader."""
         self.nodes = NodeWatch(store=store, writer=writer, clock=clock, entropy=entropy, after_outage=after_outage)
         self.store = store
         self.reports = ReportWriter(store=store, writer=writer, clock=clock)
@@ -77,7 +80,7 @@ class DispatcherEdge:
         self.images = ImageWatch(store=store, writer=writer, clock=clock, wake=self._wake)
         self._by_node: dict[str, set[Callable[[Cause], None]]] = {}
         self._hearers: dict[str, set[Callable[[], None]]] = {}
-        """By node: what tells its sessions that there is news for them."""
+        """By node: the callbacks that notify its sessions of a changed role or manager list."""
         self._is_news_for_all = asyncio.Event()
         self.turns = asyncio.Semaphore(SESSIONS_IN_A_TURN)
         self.specs = EncodedSpecs()
@@ -85,7 +88,7 @@ class DispatcherEdge:
 
     @property
     def managers(self) -> tuple[pb.ManagerAddress, ...]:
-        """The managers' addresses: gathered when they change, because every session tells them."""
+        """The managers' addresses, cached because every session sends them."""
         return self._managers
 
     async def run(self) -> None:
@@ -103,7 +106,7 @@ class DispatcherEdge:
                 async for node_id in in_turns(tuple(self._hearers), at_once=SESSIONS_ENDED_IN_A_TURN):
                     self.nodes.end(node_id)
             finally:
-                self.nodes.close()  # those that were just being opened, and all when there is no time for turns
+                self.nodes.close()  # ends those still being opened, and all of them if there is no time for batches
                 self.reports.close()
 
     # -- routing commits to sessions
@@ -113,7 +116,7 @@ class DispatcherEdge:
             seen, commits = self.store.view_and_watch()
             self._managers = _managers(seen)
             for node in seen.nodes():
-                self.nodes.admitted(node)  # no later than the watch expects it, if that knows it already
+                self.nodes.admitted(node)  # no later than the node watch expects it, if that already knows the node
             self._is_news_for_all.set()
             with commits:
                 await self.networks.begin(seen)
@@ -130,7 +133,7 @@ class DispatcherEdge:
                         for event in commit.events:
                             self._tell(event, commit.snapshot)
                 except Overrun:
-                    log.warning("the dispatcher fell behind the store: every session looks again")
+                    log.warning("the dispatcher fell behind the store; resyncing every session")
 
     def _tell(self, event: Event, seen: Snapshot) -> None:
         """Wake the sessions that an event concerns."""
@@ -154,7 +157,7 @@ class DispatcherEdge:
         elif isinstance(event.object, Node):
             self.images.look_at_keepers()
             if event.action != "update" and len(self._by_node) <= FEW_NODES:
-                self._wake_all(Cause.TASKS)  # a node that is alone opens no door for its images
+                self._wake_all(Cause.TASKS)  # a single node does not listen for image peers
             if event.action == "create":
                 self.nodes.admitted(event.object)
             elif event.action == "delete":
@@ -172,7 +175,7 @@ class DispatcherEdge:
                 self._wake_all(Cause.NETWORKS)
 
     def _look_at_format(self) -> None:
-        """Have written what had to wait for the last manager's upgrade, if that has come."""
+        """Write what had to wait for the last manager's upgrade, if that has happened."""
         self.nodes.node_writer.look_again()
         self.reports.look_again()
 
@@ -196,27 +199,27 @@ class DispatcherEdge:
                 self._tell_news(node_id)
 
     def listen(self, node_id: str, hear: Callable[[Cause], None]) -> Callable[[], None]:
-        """Have `hear` called whenever what the node must hold may have changed; return what undoes it."""
+        """Call `callback` whenever the node's assignments may have changed; return a function that unsubscribes."""
         return _add(self._by_node, node_id, hear)
 
     def listen_to_news(self, node_id: str, tell: Callable[[], None]) -> Callable[[], None]:
-        """Have `tell` called whenever the managers or the node's role change; return what undoes it."""
+        """Call `callback` whenever the managers or the node's role change; return a function that unsubscribes."""
         return _add(self._hearers, node_id, tell)
 
     @property
     def assignments_apart_seconds(self) -> float:
-        """How long after a message the next one to the same node may leave."""
+        """The minimum interval between two assignment messages to the same node."""
         return len(self._by_node) / ASSIGNMENTS_PER_SECOND_MAX
 
     @property
     def reports_apart_seconds(self) -> float:
-        """How long after a report was answered the next one from the same node may come."""
+        """The minimum interval between the response to a report and the node's next report."""
         return len(self._by_node) / REPORTS_PER_SECOND_MAX
 
     async def withdraw(self, node_id: str, session_id: str) -> None:
-        """Shut a node's tasks; return once other nodes send them no new connections, or have had their time for that.
+        """Shut a node's tasks; return once other nodes send them no new connections, or after a timeout.
 
-        Raises SessionOver, and whatever the write met.
+        Raises SessionOver, and any error of the write.
         """
         self.nodes.check(node_id, session_id)
         await self.reports.write(shut_all(self.store.view, node_id))
@@ -225,7 +228,7 @@ class DispatcherEdge:
                 await self.networks.until_in_force(node_id, self.store.view)
 
     async def drain(self, node_id: str, seconds: float | None) -> pb.DrainResponse:
-        """Drain a node at its own wish, and say how far that is. Raises NotFound, and whatever the write met."""
+        """Drain a node at its own request and return the progress. Raises NotFound, and any error of the write."""
         now = self._clock.now()
         await self._writer.update(lambda seen: drain_itself(seen, node_id, seconds=seconds, now=now))
         seen = self.store.view
@@ -236,7 +239,8 @@ class DispatcherEdge:
     def heard(self, caller: Caller, session_id: str) -> None:
         """Count a message on a stream as a heartbeat of its node.
 
-        Raises PermissionDenied for one that the gate would not admit any more, whose stream goes on, and SessionOver.
+        Raises SessionOver, and PermissionDenied for a caller whose stream is still open but who would no longer be
+        admitted.
         """
         if self._clock.now() > caller.expires_at:
             raise PermissionDenied(
@@ -256,7 +260,7 @@ def _managers(seen: Snapshot) -> tuple[pb.ManagerAddress, ...]:
 
 
 def _as_its_sessions_say(node: object) -> tuple[object, ...]:
-    """Return what the sessions of a node tell it of itself."""
+    """Return the fields of a node that its sessions send to it."""
     return (node.role, node.promotions) if isinstance(node, Node) else ()
 
 

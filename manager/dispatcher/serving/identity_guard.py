@@ -157,7 +157,7 @@ class IdentityGuard:
     # -- what happens to holders
 
     def wake(self, node_id: str) -> None:
-        """Have the claims that wait for a node judged again: its holder has changed."""
+        """Re-evaluate the claims that wait for a node, because its holder has changed."""
         if node_id in self._waiting:
             for woken in self._waiting[node_id].values():
                 woken.set()
@@ -168,7 +168,7 @@ class IdentityGuard:
             holder.is_restarting = True
 
     def release(self, node_id: str) -> bool:
-        """The holder has said goodbye or timed out. Return whether another machine waits to take its place."""
+        """The holder has shut down or timed out. Return whether another machine waits to take its place."""
         if (node := self._store.view.node(node_id)) is not None:
             self._holder(node).is_gone = True
         self.wake(node_id)

@@ -1,7 +1,8 @@
-"""Tell nodes of their images while this manager leads: what to keep, whom to ask, with which ticket.
+"""Send image assignments to nodes: which images to retain, from which peers to fetch them, and with which ticket.
 
-All of it is in this leader's memory, and is dealt anew by the next one. A node that has yet to fetch an image is looked
-at again every few seconds: by then it has the image and is a source like any, or it gets fresh sources and ticket.
+All of this is in the leader's memory, and the next leader recomputes it. A node that still has to fetch an image is
+rechecked every few seconds: either it has the image by then and becomes a source, or it gets new sources and a new
+ticket.
 """
 
 import asyncio
@@ -30,23 +31,23 @@ log = get_logger(__name__)
 
 DEALT_AGAIN_SECONDS = 10.0
 KEEPERS_RECHECK_SECONDS = 60.0
-"""The longest wait for a moment of wall time: timers do not notice that the clock is set."""
+"""The longest wait for a wall-clock time, because timers do not notice when the clock is set."""
 
 REST_SECONDS = 0.5
-"""Between two looks at the keepers: thousands of nodes may come and go at once."""
+"""The minimum interval between two checks of the image holders: thousands of nodes may come and go at once."""
 
 _root_key = lru_cache(maxsize=1)(key_from_pem)
 
 
 @dataclass(slots=True, eq=False)
 class Listener:
-    """A session. `port` is that of its node's door, 0 where it has none."""
+    """A node's session. `port` is where the node serves images to peers, or 0 if it does not."""
 
     node_id: str
     port: int
     architecture: str
     told: dict[str, tuple[ImageNeed, bool]] = field(default_factory=dict)
-    """By image: the need, and whether others may ask for it."""
+    """By image: the need, and whether peers may fetch the image from the node."""
     is_due: bool = False
 
 
@@ -58,7 +59,7 @@ class ImageWatch:
         self._wake = wake
         self._listeners: dict[str, Listener] = {}
         self.older: set[str] = set()
-        """Nodes whose last session knew nothing of all this."""
+        """Nodes whose last session did not support image assignments."""
         self._trees: dict[tuple[str, str], SourceTree] = {}
         self._wanting: set[Listener] = set()
         self._is_wanted = asyncio.Event()
@@ -101,7 +102,7 @@ class ImageWatch:
     def look(
         self, listener: Listener, seen: Snapshot, tasks: Iterable[Assigned]
     ) -> tuple[list[Needed], list[tuple[str, str]]]:
-        """Return what a node is to be told of images, and what to forget; count it as told."""
+        """Return the image assignments to send to a node and those to withdraw; record them as sent."""
         if self._listeners.get(listener.node_id) is not listener:
             return [], []
         needs, is_shared = image_needs(seen, listener.node_id, tasks), bool(listener.port) and seen.count("node") > 1
@@ -119,7 +120,7 @@ class ImageWatch:
                 self._tree(listener, key).hold(listener.node_id, serves=True)
             else:
                 self._leave(listener, key)
-            # That a task has got its image is no news to its node.
+            # A node need not be informed that its own task has got its image.
             if key not in before or _said(*before[key]) != _said(*told):
                 news.append(_message(key, *told))
         gone = sorted(before.keys() - needs.keys())
@@ -134,7 +135,7 @@ class ImageWatch:
         dealt = tree.deal(listener.node_id, serves=bool(listener.port))
         kept = seen.found_by(ClusterImage, "digest", digest)
         keepers = [id for image in kept for id in image.holders if id != listener.node_id and is_up(seen.node(id))]
-        # One keeper is always among them: there may be no registry to fall back on.
+        # Always include one image holder: there may be no registry to fall back on.
         for node_id in dict.fromkeys((*dealt[: SOURCES_MAX - 1], *keepers, *dealt)):
             node, source = seen.node(node_id), self._listeners.get(node_id)
             if node is not None and source is not None and source.port and len(told.sources) < SOURCES_MAX:
@@ -176,7 +177,7 @@ class ImageWatch:
                 listener.is_due = True
                 self._wake(listener.node_id)
 
-    # -- keepers
+    # -- image holders
 
     async def _keep(self) -> None:
         wait: float | None = None
@@ -194,8 +195,8 @@ class ImageWatch:
                     await self._writer.write_batch(plan.changes)
                     log.info("decided", changes=len(plan.changes), why=plan.why)
             except (NotLeader, Unavailable, Conflict) as error:
-                # Cancelled soon if leadership is lost; otherwise a quorum is missing for the moment.
-                log.warning("the keepers of images could not be written", reason=error.message)
+                # Cancelled soon if leadership is lost; otherwise quorum is temporarily missing.
+                log.warning("failed to write image holders; retrying", reason=error.message)
                 wait = 0.0
             await asyncio.sleep(REST_SECONDS)
 

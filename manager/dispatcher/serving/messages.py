@@ -1,6 +1,6 @@
-"""What a node is to hold, as messages: specs are encoded once for all tasks of a service; large sets come in parts.
+"""Encode assignment messages. A spec is encoded once for all tasks of a service, and large sets are split into parts.
 
-An agent is told what it says it knows. An older one says nothing of that, and is told in its own way.
+An agent is sent only the assignment kinds that it supports. An older agent declares none and gets the legacy fields.
 """
 
 import zlib
@@ -19,21 +19,23 @@ from pyswarm.proto.v1 import dispatcher_pb2 as pb
 from pyswarm.proto.v1 import layers_pb2, networks_pb2, types_pb2
 
 SPECS_KEPT = 1_024
-"""Encoded specs of services kept for the next task of the same: all replicas have one spec."""
+"""Encoded service specs cached for the next task of the same service: all replicas share one spec."""
 
 TASKS_IN_A_PART = 100
 NEEDS_BYTES_IN_A_PART = 256 * 1024
-"""So much at most of what tasks need before another message may pass; but a secret or config is never divided."""
+"""The most dependency data sent before another message may pass. A secret or config is never split."""
 
 NEWS_BYTES_IN_A_PART = 32 * 1024
-"""The same for news of networks, which take longer to encode: some milliseconds."""
+"""The same for network updates, which take longer to encode: a few milliseconds."""
 
 PACKED_FROM_BYTES = 512
-"""Such news are compressed once, and copied, encrypted and buffered for each of up to thousands of nodes."""
+"""Updates of this size are compressed: that is done once, while they are copied, encrypted and buffered for each of up
+to thousands of nodes.
+"""
 
 
 class Due(Struct, frozen=True):
-    """What the message of this number says. The first is the COMPLETE set."""
+    """The contents of the message with this sequence number. The first is the COMPLETE set."""
 
     sequence: int
     changed: Difference
@@ -76,13 +78,13 @@ def _image(_: str, held: bytes) -> layers_pb2.AssignedImage:
 
 
 ENCODERS: Final[Mapping[str, Callable[[str, Any], Message]]] = {"payload": _payload, "volume": _volume, "image": _image}
-"""How what tasks need is told, by its kind."""
+"""The encoder for each kind of dependency."""
 
 
 def assignments_messages(due: Due, specs: EncodedSpecs, kinds: Collection[str]) -> Iterator[pb.SessionResponse]:
-    """Yield the parts of a message; each is encoded when it is asked for.
+    """Yield the parts of a message, encoding each on demand.
 
-    `kinds` is what the agent says it knows. An older one says nothing.
+    `kinds` are the assignment kinds that the agent supports; empty for an older agent.
     """
     for part in _parts(due, specs, _Told(frozenset(kinds)) if kinds else _ToldOlder()):
         message = part.assignments
@@ -93,7 +95,9 @@ def assignments_messages(due: Due, specs: EncodedSpecs, kinds: Collection[str]) 
 
 
 def _news_message(news: NetworkNews | MeshNews, *, may_pack: bool = True) -> bytes:
-    """Return a message that assigns these news alone. Such messages in a row are one that assigns them all."""
+    """Return a serialized message with only this update. Concatenated, such messages parse as one that has all the
+    updates.
+    """
     if isinstance(news, MeshNews):
         told = pb.Assignment(mesh=to_message(news, networks_pb2.MeshNews))
     else:
@@ -110,7 +114,7 @@ class _Told:
         self.kinds = kinds
 
     def add(self, message: pb.AssignmentsMessage, kind: str) -> Any:
-        """Return a new member of the message for something of that kind, to be filled."""
+        """Add an entry of that kind to the message and return it, to be filled in."""
         return getattr(message.assigned.add(), kind)
 
     def withdraw(self, message: pb.AssignmentsMessage, kind: str, id: str) -> None:
@@ -146,7 +150,7 @@ def _parts(due: Due, specs: EncodedSpecs, agent: _Told | _ToldOlder) -> Iterator
             news.clear()
             yield _continued(part)
             part = pb.SessionResponse()
-        # Pieces are kept packed alone: agents that cannot unpack are of no release.
+        # Only the packed form is cached: no released agent takes network updates but cannot unpack them.
         news += piece.encoded(_news_message) if may_pack else _news_message(piece.news(), may_pack=False)
     size = part.assignments.MergeFromString(bytes(news))
     for needed in changed.needs:

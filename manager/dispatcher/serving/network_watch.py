@@ -1,6 +1,6 @@
-"""Follow the networks while this manager leads, and hold back the stop of tasks until nobody sends them connections.
+"""Follow network changes on the leader, and delay the stop of tasks until no node sends them connections.
 
-The edge of `network_table.py` and `release.py`, one folder up: it knows the time, and wakes the sessions concerned.
+The I/O side of `network_table.py` and `release.py` in the parent package: it reads the clock and wakes sessions.
 """
 
 import asyncio
@@ -18,32 +18,38 @@ from pyswarm.proto.clock import Clock
 from pyswarm.proto.silence import RELEASE_SECONDS
 
 OBJECTS_IN_A_TURN = 500
-"""Objects taken into a new table before others get their turn: some milliseconds."""
+"""Objects loaded into a new table before yielding to the event loop: a few milliseconds."""
 
 WHOLE_KEPT_SECONDS = 30.0
-"""A whole view stays encoded at least so long after a node has needed it: after a change of leader all nodes do, one
-after the other."""
+"""A full view stays encoded at least this long after a node needed it. After a leader change all nodes need it, one
+after the other.
+"""
 
 HURRIED_NODES_MAX = 125
-"""So many nodes at most are told at once that a task is leaving, however long sessions rest between two messages. More
-would take the leader's time from heartbeats: they hear of it at their pace, and the deadline is what counts."""
+"""At most this many nodes are notified immediately that a task is leaving, bypassing the interval between messages.
+More would take the leader's time from heartbeats, so they are notified at their normal pace and the deadline applies.
+"""
 
 
 class Cause(Enum):
-    """Why a session is to look again at what its node must hold."""
+    """Why a session must recheck its node's assignments."""
 
     NETWORKS = auto()
     TASKS = auto()
     AWAITED = auto()
-    """News of networks that a task elsewhere waits for, on too many nodes to hurry them: they stand in no line."""
+    """A network update that a task elsewhere waits for, on too many nodes to be urgent. It bypasses only
+    the throttle.
+    """
     LEAVING = auto()
-    """News of networks that a task elsewhere waits for: they do not wait for more to tell."""
+    """A network update that a task elsewhere waits for. It is sent without waiting for more changes."""
     RELEASE = auto()
-    """A task has waited for its stop, and does not wait for more to tell either."""
+    """A task's stop was held and is now released. It is also sent without waiting for more changes."""
 
 
 class NetworkWatch:
-    """Sessions read tasks and networks from `table.seen`, so that a task never overtakes its network or its hold."""
+    """Sessions read tasks and networks from `table.snapshot`, so that a task never overtakes its network or
+    its hold.
+    """
 
     def __init__(self, *, clock: Clock, wake: Callable[[str, Cause], None]) -> None:
         self.table = NetworkTable()
@@ -56,7 +62,7 @@ class NetworkWatch:
         self._moved_on = asyncio.Event()
 
     async def run(self) -> None:
-        """Let go of what is no longer asked for, until cancelled."""
+        """Evict unused cached state periodically, until cancelled."""
         try:
             while True:
                 await asyncio.sleep(WHOLE_KEPT_SECONDS)
@@ -65,9 +71,9 @@ class NetworkWatch:
             self._cancel_timer()
 
     async def begin(self, seen: Snapshot) -> None:
-        """Take in all there is; sessions go on with what there was until that is done.
+        """Load a new table from a snapshot. Sessions use the old table until that is done.
 
-        A stop that was decided a moment ago is held for the rest of its time: who has heard of it is not known.
+        A recently decided stop is held for the rest of its time, because it is not known which nodes have seen it.
         """
         table = NetworkTable()
         stops = [stop async for stop in in_turns(table.fill(seen), at_once=OBJECTS_IN_A_TURN) if stop is not None]
@@ -84,7 +90,7 @@ class NetworkWatch:
         self._move_on()
 
     def follow(self, commit: Commit) -> None:
-        """Take in the next commit."""
+        """Apply the next commit."""
         stops = self.table.follow(commit.events, commit.snapshot)
         for node_id in sorted(self.table.topics.take_woken()):
             self._wake(node_id, Cause.NETWORKS)
@@ -93,7 +99,7 @@ class NetworkWatch:
         self._move_on()
 
     async def until_in_force(self, node_id: str, seen: Snapshot) -> None:
-        """Return once what `seen` says of a node's tasks is in force on all nodes that hear of them.
+        """Return once all subscribed nodes have applied the state that a node's tasks have in `snapshot`.
 
         The caller bounds the wait.
         """
@@ -108,7 +114,7 @@ class NetworkWatch:
             await ended.wait()
 
     def release(self, ended: Iterable[Hold]) -> None:
-        """Tell those that waited in these holds."""
+        """Wake the sessions and callers that waited for these holds."""
         for hold in ended:
             for node_id, _ in hold.tasks:
                 self._wake(node_id, Cause.RELEASE)

@@ -1,6 +1,6 @@
-"""Watch over the nodes while this manager leads: who has a session, who has fallen silent.
+"""Track node sessions on the leader, and mark nodes DOWN when their heartbeats time out.
 
-The edge of `liveness.py`, one folder up: it knows the time and writes what that table decides.
+The I/O side of `liveness.py` in the parent package: it reads the clock and writes what that table decides.
 """
 
 import asyncio
@@ -37,11 +37,12 @@ RETRY_SECONDS = 0.5
 """Pause before nodes are declared down again, when that could not be written."""
 
 DOWN_AT_ONCE = 200
-"""Nodes declared down before the others are looked at again."""
+"""Nodes marked DOWN in one batch."""
 
 OPENINGS_AT_ONCE = 64
-"""Sessions written down side by side; others wait in turn, and whoever gives up meanwhile costs no write. A leader that
-began with thousands at once would finish none before they are given up."""
+"""Session registrations written concurrently. Others queue, and an agent that gives up meanwhile costs no write. A
+leader that started thousands at once would finish none before the agents time out.
+"""
 
 
 class SessionOver(FailedPrecondition):
@@ -51,14 +52,14 @@ class SessionOver(FailedPrecondition):
 
 
 class SessionEnd:
-    """Says when a session is over: whoever waits for other news of it hears of that by the same event."""
+    """Signals that a session is over, through the same event on which a waiter gets the session's other updates."""
 
     def __init__(self) -> None:
         self.is_over = False
         self._waiting: set[asyncio.Event] = set()
 
     def wakes(self, woken: asyncio.Event) -> Callable[[], None]:
-        """Have `woken` set when the session is over; return what undoes it."""
+        """Set `woken` when the session is over; return a function that unsubscribes."""
         self._waiting.add(woken)
         return lambda: self._waiting.discard(woken)
 
@@ -69,16 +70,17 @@ class SessionEnd:
 
 
 class NodeWatch:
-    """The leader's table of sessions and the loop that declares silent nodes down.
+    """The leader's table of sessions, and the loop that marks timed-out nodes DOWN.
 
-    Silence is counted in time in which this manager could have heard something: while its event loop is held, by a long
-    computation or because the process does not run, heartbeats wait unread, and nobody is to be declared down for that.
+    Timeouts count only time in which this manager could have received heartbeats. While its event loop is stalled, by a
+    long computation or because the process is not running, heartbeats wait unread, and no node must be marked DOWN for
+    that.
     """
 
     def __init__(
         self, *, store: Store, writer: Writer, clock: Clock, entropy: Entropy, after_outage: bool = False
     ) -> None:
-        """`after_outage`: no manager could be heard before this one led."""
+        """`after_outage`: no manager was reachable before this one became leader."""
         self._store = store
         self._writer = writer
         self._clock = clock
@@ -89,18 +91,18 @@ class NodeWatch:
         self.clocks = ClockWatch(store=store, node_writer=self.node_writer, clock=clock)
         self._changed = asyncio.Event()
         self._writes: set[asyncio.Timeout] = set()
-        """Of openings that are being written down."""
+        """The timeouts of session registrations that are being written."""
         self.is_closed = False
         self._openings = asyncio.Semaphore(OPENINGS_AT_ONCE)
         self._ends: dict[str, SessionEnd] = {}
         self._held_seconds = 0.0
-        """How long the event loop was held altogether."""
-        # To be declared down, in the order in which they fell silent; kept until that is written.
+        """The total time for which the event loop was stalled."""
+        # Nodes to mark DOWN, in the order in which they timed out; kept until that is written.
         self._silent: dict[str, None] = {}
         self._fell_silent = asyncio.Event()
         self._after_outage = after_outage
         self._may_open = asyncio.Event()
-        """Set once it is written that nodes were not heard: one that is there says so after that."""
+        """Set once the nodes are stored as UNKNOWN after an outage. A live node must register after that write."""
         if not after_outage:
             self._may_open.set()
 
@@ -114,7 +116,7 @@ class NodeWatch:
         return NEW_LEADER_SECONDS + grace_seconds(self.period_seconds)
 
     async def run(self) -> None:
-        """Declare nodes down as they fall silent; runs until cancelled."""
+        """Mark nodes DOWN as they time out; runs until cancelled."""
         alive = (NodeState.READY, NodeState.UNKNOWN)
         expected = {node.id: node.status.state for node in self._store.view.nodes() if node.status.state in alive}
         unheard = [id for id, state in expected.items() if self._after_outage or state is NodeState.UNKNOWN]
@@ -122,7 +124,7 @@ class NodeWatch:
         async with asyncio.TaskGroup() as group:
             if self._after_outage:
                 group.create_task(self._call_back(unheard), name="call-nodes-back")
-            # Beside each other: the event loop may also be held while that is being written.
+            # Concurrently, because the event loop may also stall during that write.
             group.create_task(self._declare_down(), name="declare-nodes-down")
             group.create_task(self.node_writer.run(), name="node-writer")
             group.create_task(self.identities.run(), name="identity-guard")
@@ -147,7 +149,7 @@ class NodeWatch:
             deadline = self._liveness.next_deadline()
             wait = LOOK_SECONDS if deadline is None else min(max(0.0, deadline - self._now()), LOOK_SECONDS)
             if await self._was_held(wait):
-                continue  # what has come meanwhile is read first
+                continue  # first read what has arrived meanwhile
             for node_id in self._liveness.expired(now=self._now()):
                 self._timed_out(node_id)
 
@@ -172,7 +174,7 @@ class NodeWatch:
         return self._clock.monotonic() - self._held_seconds
 
     async def _was_held(self, seconds: float) -> bool:
-        """Wait so long, or until something has changed; return whether the event loop was held meanwhile."""
+        """Wait for `seconds` or until something changes; return whether the event loop stalled meanwhile."""
         time = asyncio.get_running_loop().time
         due = time() + seconds
         try:
@@ -186,21 +188,21 @@ class NodeWatch:
         return late > LATE_SECONDS
 
     async def _declare_down(self) -> None:
-        """Write down what has fallen silent; goes on until it is written, or this manager leads no longer."""
+        """Write timed-out nodes as DOWN, retrying until that succeeds or leadership is lost."""
         while True:
             await self._fell_silent.wait()
             self._fell_silent.clear()
             while self._silent:
                 changes = self._some_down()
                 try:
-                    # Each by itself: one that comes back meanwhile overtakes what was decided about it.
+                    # Independent changes: a node that comes back meanwhile invalidates only its own.
                     await self._writer.write_batch(changes)
                 except (NotLeader, Unavailable) as error:
                     log.warning("silent nodes could not be declared down yet", nodes=len(changes), reason=error.message)
                     await asyncio.sleep(RETRY_SECONDS)
 
     def _some_down(self) -> list[Change]:
-        """Return what declares some silent nodes down, and forget those of which that is known already."""
+        """Return the changes that mark a batch of timed-out nodes DOWN, and forget nodes that already are."""
         changes: list[Change] = []
         for node_id in tuple(islice(self._silent, DOWN_AT_ONCE)):
             node = self._store.view.node(node_id)
@@ -215,7 +217,7 @@ class NodeWatch:
     ) -> tuple[str, SessionEnd]:
         """Open a session: the node is READY and has its conditions, in one write.
 
-        Returns the session's id and what says when it is over. Raises NotFound for a node outside the cluster.
+        Returns the session's id and its end signal. Raises NotFound for a node outside the cluster.
         """
         if self._store.view.node(node_id) is None:
             raise NotFound(f"node {node_id} is not part of this cluster", remedy=NodeRemoved.remedy)
@@ -264,13 +266,13 @@ class NodeWatch:
         self.clocks.removed(node_id)
 
     def stands_in_line(self, node_id: str) -> None:
-        """Count a node whose session is not open yet as heard."""
+        """Count a node that is waiting for its session to open as alive."""
         self._liveness.hear(node_id, now=self._now())
 
     def beat(self, node_id: str, session_id: str) -> None:
         """Count a heartbeat. Raises SessionOver."""
         node = self._store.view.node(node_id)
-        # It came back while its silence was being written down: a new session writes that it is there.
+        # The node came back while it was being marked DOWN. It must open a new session, which marks it READY.
         is_down = node is not None and node.status.state is NodeState.DOWN
         if is_down or not self._liveness.beat(node_id, session_id, now=self._now()):
             raise SessionOver(f"session {session_id} of node {node_id} is over")
@@ -285,7 +287,7 @@ class NodeWatch:
         return self._ends[node_id]
 
     async def leave(self, node_id: str, session_id: str, *, for_good: bool = False) -> None:
-        """The node says goodbye: DISCONNECTED at once, or DOWN when it has left the cluster."""
+        """Handle a node's graceful disconnect: DISCONNECTED at once, or DOWN if it has left the cluster."""
         self.check(node_id, session_id)
         self._liveness.forget(node_id)
         self.identities.release(node_id)
@@ -349,7 +351,7 @@ class NodeWatch:
         await self._writer.update(change, attempts=20)
 
     def _in_state(self, node: Node, state: NodeState, message: str) -> Node:
-        """Return the node as it is when a session begins or has ended: its troubles are those of one session."""
+        """Return the node as it is when a session begins or ends. Its network problems last for one session."""
         changed_at = node.status.changed_at if node.status.state is state else self._clock.now()
         status = replace(node.status, state=state, message=message, changed_at=changed_at, network_troubles=())
         return replace(node, status=status)

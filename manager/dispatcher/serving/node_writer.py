@@ -30,7 +30,7 @@ log = get_logger(__name__)
 NODES_AT_ONCE = 200
 
 APART_SECONDS = 0.1
-"""Between two writes, also after one that failed: a node that keeps changing its mind must not fill the journal."""
+"""Between two writes, also after a failed one: a flapping node must not fill the journal."""
 
 
 class NodeWriter:

@@ -1,8 +1,8 @@
-"""Call the nodes back when there was no manager to hear: none of them can be told from one that is lost yet.
+"""Bring nodes back after an outage of all managers, when live nodes cannot yet be distinguished from lost ones.
 
-That they are UNKNOWN is written down, so that another leader gives them as long as this one. And they are knocked at:
-the manager's machine may have come back with another network card, and their kernels would go on sending to the old one
-for most of a minute. To reach a node, this machine's kernel asks for its hardware address, and tells its own by that.
+The nodes are stored as UNKNOWN, so that a later leader gives them as long as this one. Each is also sent a UDP probe:
+the manager's machine may have come back with another network card, and the nodes' kernels would keep sending to the old
+MAC address for most of a minute. To deliver the probe, this kernel sends an ARP request, which carries its own address.
 """
 
 import asyncio
@@ -24,16 +24,16 @@ RETRY_SECONDS = 0.5
 KNOCK_SECONDS = 2.0
 
 KNOCKS_IN_A_TURN = 50
-"""Nodes knocked at before others get their turn."""
+"""Nodes probed before yielding to the event loop."""
 
 DISCARD_PORT = 9
-"""Nobody listens there, and nobody need (RFC 863): what counts is that the datagram is sent."""
+"""The discard service (RFC 863). Nothing needs to listen there: only sending the datagram matters."""
 
 
 async def mark_unheard(
     node_ids: Collection[str], *, store: Store, writer: Writer, unheard: Callable[[Node], Node]
 ) -> None:
-    """Have those of the nodes that are READY written down as `unheard` makes them."""
+    """Store those of the nodes that are READY in the form that `unheard` returns."""
     while ready := _in_state(NodeState.READY, node_ids, store):
         try:
             await writer.write_batch([Update(unheard(node)) for node in ready])
@@ -43,7 +43,7 @@ async def mark_unheard(
 
 
 async def knock_until_heard(node_ids: Collection[str], *, store: Store) -> None:
-    """Send something to each of the nodes until it has opened a session or is given up."""
+    """Probe each of the nodes until it has opened a session or is marked DOWN."""
     while unheard := _in_state(NodeState.UNKNOWN, node_ids, store):
         for number, node in enumerate(unheard):
             if number % KNOCKS_IN_A_TURN == 0:
@@ -58,11 +58,11 @@ def _in_state(state: NodeState, node_ids: Collection[str], store: Store) -> list
 
 
 def knock(address: str) -> None:
-    """Send an empty datagram; a node that is not reached is knocked at again."""
+    """Send an empty datagram. Errors are ignored, because the node is probed again."""
     try:
         family = socket.AF_INET6 if ip_address(address).version == 6 else socket.AF_INET
         with socket.socket(family, socket.SOCK_DGRAM) as sender:
             sender.setblocking(False)
             sender.sendto(b"", (address, DISCARD_PORT))
     except (ValueError, OSError) as error:
-        log.debug("no way to a node yet", address=address, reason=str(error))
+        log.debug("node is not reachable yet", address=address, reason=str(error))

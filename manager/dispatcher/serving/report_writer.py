@@ -1,4 +1,4 @@
-"""Write what agents report of their tasks: together, in the order in which it came, committed before it is answered."""
+"""Write agents' task status reports to the store: batched, in arrival order, and committed before they are answered."""
 
 import asyncio
 from collections import deque
@@ -16,19 +16,19 @@ from pyswarm.proto.log import get_logger
 log = get_logger(__name__)
 
 QUEUED_MAX = 10_000
-"""Calls whose reports may wait to be written; those of further ones are taken when there is room."""
+"""Calls whose reports may be queued. Further calls wait until the queue has space."""
 
 REPORTS_PER_WRITE = 500
-"""Reports folded and written before others get their turn: some milliseconds."""
+"""Reports folded and written before yielding to the event loop: a few milliseconds."""
 
 ANSWERED_IN_A_TURN = 100
-"""Calls answered before others get their turn: each wakes a session, which writes to its agent."""
+"""Calls answered before yielding to the event loop. Each wakes a session, which writes to its agent."""
 
 ATTEMPTS = 50
-"""How often reports are folded anew because others changed the same tasks."""
+"""How often reports are folded again after a conflicting write to the same tasks."""
 
 Call = tuple[list[Report], asyncio.Future[None]]
-"""The reports of one call, and what tells that they are committed."""
+"""The reports of one call, and the future that resolves when they are committed."""
 
 
 class ReportWriter:
@@ -43,12 +43,12 @@ class ReportWriter:
         self._came = asyncio.Event()
         self._drained = asyncio.Event()
         self._shut: dict[str, Report] = {}
-        """By task: its last report, while that says that it is shut and not all managers could read that."""
+        """By task: its last report, if that marks it as shut and not all managers can read that field yet."""
 
     async def write(self, reports: list[Report]) -> None:
-        """Have reports written; returns once they are committed. What comes during a write goes into the next.
+        """Write reports and return once they are committed. Reports that arrive during a write go into the next one.
 
-        Raises whatever the write met, and Unavailable when this manager leads no longer.
+        Raises any error of the write, and Unavailable when leadership is lost.
         """
         if not reports:
             return
@@ -82,7 +82,7 @@ class ReportWriter:
                     await asyncio.sleep(0)
 
     def close(self) -> None:
-        """Tell everybody who waits that nothing more is written here."""
+        """Fail all waiting calls: nothing more is written here."""
         for _, done in (*self._under_way, *self._waiting):
             if not done.done():
                 done.set_exception(Unavailable("leadership was lost"))
@@ -99,7 +99,7 @@ class ReportWriter:
         return batch
 
     async def _write(self, reports: list[Report]) -> None:
-        """Write what the reports change, in parts; what others changed meanwhile is folded anew."""
+        """Write the changes from the reports, in parts. Reports that conflict with other writes are folded again."""
         now = self._clock.now()
         if not knows_networks(self._store.view):
             self._keep_shut(reports)
@@ -110,7 +110,7 @@ class ReportWriter:
         for _ in range(ATTEMPTS):
             plan = fold(self._store.view, reports, now=now)
             if not plan.changes:
-                # That there is nothing to write is only believed of a view that is up to date.
+                # An empty plan can be trusted only if it comes from an up-to-date snapshot.
                 await self._writer.update(partial(fold, reports=reports, now=now), attempts=ATTEMPTS)
                 return
             outcome = await self._writer.write_batch(plan.changes)

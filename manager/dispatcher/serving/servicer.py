@@ -1,7 +1,7 @@
-"""The Dispatcher service: what agents ask of the leader, and when it is refused.
+"""gRPC servicer of the Dispatcher service, which agents call on the leader.
 
-`DispatcherEdge` (hub.py) lives as long as this manager leads; the servicer lives as long as the server and refuses
-while there is no edge.
+`Dispatcher` (hub.py) exists only while this manager leads. The servicer lives as long as the server, and rejects calls
+while there is no dispatcher.
 """
 
 import asyncio
@@ -25,7 +25,7 @@ from pyswarm.proto.v1 import dispatcher_pb2_grpc, types_pb2
 
 
 class DispatcherServicer(dispatcher_pb2_grpc.DispatcherServicer):
-    """Speaks for the edge; the node is the one of the certificate, never of a message."""
+    """Delegates to the dispatcher. The calling node is identified by its certificate, never by a message."""
 
     def __init__(self, edge: Callable[[], DispatcherEdge | None]) -> None:
         self._current = edge
@@ -100,7 +100,7 @@ class _Opening:
         self._received_at = asyncio.get_running_loop().time()
 
     async def messages(self) -> AsyncGenerator[pb.SessionResponse, None]:
-        """Tell the agent that it stands in line until its session is open. Raises why it gets none."""
+        """Send the agent keepalives until its session is open. Raises the reason if it gets no session."""
         nodes, node_id = self._edge.nodes, self._caller.node_id
         opening = asyncio.create_task(self._open())
         opening.add_done_callback(lambda _: self._must_respond.set())

@@ -1,8 +1,8 @@
-"""One open session of an agent: everything that is said on its stream.
+"""One open agent session: handles all messages on its bidirectional stream.
 
-The agent is listened to, its assignments are looked at whenever they may have changed, and what waits is written, each
-at its own pace: a report that the disk keeps waiting, or an agent that reads slowly, holds up no answer to a heartbeat.
-One message of each kind waits at most. Whoever has the next one waits too.
+Reading requests, computing assignments and writing responses run concurrently, so neither a report that waits for the
+disk nor an agent that reads slowly delays a heartbeat response. At most one message of each kind is queued; the
+producer of the next one waits.
 """
 
 import asyncio
@@ -34,7 +34,9 @@ class Session:
         kinds: Iterable[str],
         layers_port: int = 0,
     ) -> None:
-        """`kinds` is what the agent says it can be told to hold, `layers_port` where it hands images on."""
+        """`kinds` are the assignment kinds that the agent supports; `layers_port` is where it serves images
+        to peers.
+        """
         self._edge = edge
         self._caller = caller
         self._holder = holder
@@ -46,13 +48,13 @@ class Session:
         self._written = asyncio.Event()
         self._has_news = True
         self._told: pb.SessionResponse | None = None
-        """The last news."""
+        """The last session message that was sent."""
         self._is_agent_gone = False
         self._failure: BaseException | None = None
         self._tasks: set[asyncio.Task[None]] = set()
 
     async def messages(self, requests: AsyncIterator[pb.SessionRequest]) -> AsyncGenerator[pb.SessionResponse, None]:
-        """Answer `requests` and tell what there is to tell, until the session is over."""
+        """Answer `requests` and send updates until the session is over."""
         stops = (self._edge.listen_to_news(self._caller.node_id, self._hear_news), self._end.wakes(self._woken))
         self._begin(self._listen(requests))
         self._begin(self._assigner.run(self._assign))
@@ -80,7 +82,7 @@ class Session:
         self._woken.set()
 
     def _news(self) -> pb.SessionResponse | None:
-        """Return what the agent does not know yet of the session."""
+        """Return the session message, if it differs from the last one sent."""
         if not self._has_news:
             return None
         self._has_news = False
@@ -91,14 +93,14 @@ class Session:
         return news
 
     def _take(self, kind: str) -> pb.SessionResponse | None:
-        """Return the message of a kind that waits, to be written."""
+        """Dequeue the waiting message of a kind, to be written."""
         message = self._waiting.pop(kind, None)
         if message is not None:
             self._written.set()
         return message
 
     async def _say(self, kind: str, message: pb.SessionResponse) -> None:
-        """Have a message written; waits while another one of its kind does."""
+        """Queue a message; waits while another of its kind is queued."""
         await self._until_written(kind)
         self._waiting[kind] = message
         self._woken.set()
@@ -109,7 +111,7 @@ class Session:
             await self._written.wait()
 
     def _begin(self, part: Coroutine[Any, Any, None]) -> None:
-        """Run a part of the session beside the others; should it fail, the session ends with that."""
+        """Run a part of the session as a task. If it fails, the session ends with its error."""
         task = asyncio.create_task(part)
         self._tasks.add(task)
         task.add_done_callback(self._done)
@@ -120,7 +122,7 @@ class Session:
             self._failure = self._failure or failure
             self._woken.set()
 
-    # -- what the agent says
+    # -- requests from the agent
 
     async def _listen(self, requests: AsyncIterator[pb.SessionRequest]) -> None:
         is_answered = asyncio.Event()
@@ -165,7 +167,7 @@ class Session:
         await self._say("reports", pb.SessionResponse(reports=answer))
         is_answered.set()
 
-    # -- what it is to do
+    # -- assignments
 
     async def _assign(self, part: pb.SessionResponse, is_last: bool) -> None:
         await self._say("assignments", part)
