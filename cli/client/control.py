@@ -367,4 +367,4 @@ def _stored_role(settings: Settings) -> str:
 
 def _check_name(name: str, kind: str) -> None:
     if not name.strip():
-        raise InvalidArgument(f"an empty name is no {kind}", remedy=f"Give the name or id of a {kind}.")
+        raise InvalidArgument(f"the {kind} name must not be empty", remedy=f"Give the name or id of a {kind}.")

@@ -60,7 +60,9 @@ async def drain(paths: NodePaths, node: NodeRecord, *, seconds: float | None, sa
     except TimeoutError:
         return trouble
     except SwarmError as error:
-        return "the managers are too old to be asked for that" if is_unknown_call(error) else error.message
+        return (
+            "the managers are too old to drain a node at its own request" if is_unknown_call(error) else error.message
+        )
     finally:
         await pool.close()
     return trouble

@@ -147,4 +147,4 @@ def _managers_of_a_worker(settings: Settings) -> list[str]:
 
 def _check_name(name: str) -> None:
     if not name.strip():
-        raise InvalidArgument("an empty name is no network", remedy="Give the name or id of a network.")
+        raise InvalidArgument("the network name must not be empty", remedy="Give the name or id of a network.")

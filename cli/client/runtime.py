@@ -1,4 +1,4 @@
-"""The runtime of this node, through its unix socket: images and volumes."""
+"""Client for this node's images and volumes, over the runtime's unix socket."""
 
 import json
 from collections.abc import AsyncIterator, Sequence
@@ -40,7 +40,7 @@ class RuntimeClient:
         return list((await self._stub.ListImages(request, timeout=CALL_TIMEOUT_SECONDS)).images)
 
     async def matching_images(self, filters: Filters, *, now: float) -> list[StoredImage]:
-        """Return the images that match, each with the names that do. Raises InvalidArgument, NotFound."""
+        """Return the matching images, each with only its matching names. Raises InvalidArgument, NotFound."""
         images = await self.image_details()
         for image in images:
             # The list shows an image that a task pulled as TAG@DIGEST under its tag.
@@ -54,37 +54,37 @@ class RuntimeClient:
         return cast("dict[str, Any]", json.loads(answer.json))
 
     async def history(self, reference: str) -> tuple[dict[str, Any], list[int]]:
-        """Return an image's config, and how much is in the files of each of its layers."""
+        """Return an image's config and the unpacked size of each layer."""
         request = pb.GetImageConfigRequest(reference=reference, with_layer_sizes=True)
         answer = await self._stub.GetImageConfig(request, timeout=CALL_TIMEOUT_SECONDS)
         return json.loads(answer.json), list(answer.layer_sizes)
 
     async def save(self, references: Sequence[str]) -> AsyncIterator[bytes]:
-        """Yield an archive of images; it takes as long as somebody reads it."""
+        """Yield an archive of images. There is no deadline: the reader sets the pace."""
         async for piece in self._stub.SaveImages(pb.SaveImagesRequest(references=references)):
             yield piece.data
 
     def pull(self, reference: str, *, platform: str = "") -> AsyncIterator[pb.PullProgress]:
-        """Progress until the image is there; it takes as long as the registry does."""
+        """Yield progress until the image is pulled. There is no deadline."""
         request = pb.PullImageRequest(reference=reference, with_recipes=True, platform=platform)
         return aiter(self._stub.PullImage(request))
 
     def push(self, reference: str, *, all_tags: bool, compression: str) -> AsyncIterator[pb.PushProgress]:
-        """Progress until the registry has it, then what each tag stands for there."""
+        """Yield progress until the image is pushed, then the digest of each tag in the registry."""
         request = pb.PushImageRequest(reference=reference, all_tags=all_tags, compression=compression)
         return aiter(self._stub.PushImage(request))
 
     async def digest_of(self, reference: str, *, timeout_seconds: float) -> str:
-        """Return the digest that a reference stands for in its registry now."""
+        """Resolve a reference to its current digest in the registry."""
         answer = await self._stub.ResolveImage(pb.ResolveImageRequest(reference=reference), timeout=timeout_seconds)
         return answer.digest
 
     async def remote_tags(self, reference: str) -> Sequence[str]:
-        """Return the tags that a registry has of a repository."""
+        """Return a repository's tags in its registry."""
         return (await self._stub.ListRemoteTags(pb.ResolveImageRequest(reference=reference))).tags
 
     async def check_login(self, registry: str, login: str) -> None:
-        """Raise PermissionDenied if a registry does not take a login, `user:password` in base64."""
+        """Raise PermissionDenied if the registry rejects `login`, which is `user:password` in base64."""
         await self._stub.CheckLogin(pb.CheckLoginRequest(registry=registry, login=login), timeout=CALL_TIMEOUT_SECONDS)
 
     async def load(self, archive: BinaryIO) -> tuple[list[StoredImage], dict[str, str]]:
@@ -101,7 +101,7 @@ class RuntimeClient:
         await self._stub.TagImage(pb.TagImageRequest(source=source, target=target), timeout=CALL_TIMEOUT_SECONDS)
 
     async def disk_usage(self) -> pb.DiskUsage:
-        """Return what takes up the disk: every file is looked at, however many there are."""
+        """Return disk usage. This walks every file, so there is no deadline."""
         return await self._stub.GetDiskUsage(pb.GetDiskUsageRequest(with_leaving=True))
 
     async def remove(self, reference: str, *, force: bool) -> tuple[list[str], list[str]]:
@@ -124,7 +124,7 @@ class RuntimeClient:
         await self._stub.CreateVolume(request, timeout=CALL_TIMEOUT_SECONDS)
 
     async def remove_volume(self, name: str) -> None:
-        """Return when its files are gone, however many there are."""
+        """Return once the volume's files are deleted; there is no deadline."""
         await self._stub.RemoveVolume(pb.RemoveVolumeRequest(name=name))
 
 
@@ -136,16 +136,16 @@ async def connect_runtime(settings: Settings, *, starts: bool = False) -> AsyncI
 
 
 class OlderRuntime(FailedPrecondition):
-    """The package was upgraded, and the daemons still run as they were."""
+    """The package was upgraded, but the daemons still run the old version."""
 
-    remedy = "`systemctl restart pyswarmd` starts the new one; containers go on running."
+    remedy = "Run `systemctl restart pyswarmd` to start the new version; containers keep running."
 
 
 @asynccontextmanager
 async def runtime_channel(settings: Settings, *, starts: bool = False) -> AsyncIterator[Any]:
-    """Yield a channel to this node's runtime. Raises Unavailable when it is not up, FailedPrecondition with --host.
+    """Yield a channel to this node's runtime. Raises Unavailable if it is down, FailedPrecondition with --host.
 
-    A command that brings something onto the node `starts` pyswarmd if need be; one that only looks does not.
+    Commands that add something to the node pass `starts` to start pyswarmd if needed; read-only commands do not.
     """
     must_be_here(settings)
     socket = settings.paths.runtime_socket
@@ -154,20 +154,20 @@ async def runtime_channel(settings: Settings, *, starts: bool = False) -> AsyncI
     if not is_served(socket):
         raise Unavailable(
             "this node's runtime does not run",
-            remedy="`pyswarm info` tells what runs here. `systemctl start pyswarmd` starts it.",
+            remedy="Check the daemons with `pyswarm info`. `systemctl start pyswarmd` starts it.",
         )
     async with open_unix_channel(socket) as channel:
         try:
             yield channel
         except PermissionDenied as error:
-            # So a daemon answers to a method that it does not know.
+            # This is how a daemon rejects a method that it does not have.
             if error.message.endswith("it is open to nobody"):
                 raise OlderRuntime("this node's runtime is of an older version, which cannot do that") from error
             raise
 
 
 async def report_event(settings: Settings, event: pb.ContainerEvent) -> None:
-    """Add an event to this node's, if its runtime is up and recent enough to keep them."""
+    """Record an event on this node, if its runtime is up and recent enough to store events."""
     if not settings.host:
         with suppress(Unavailable, OlderRuntime):
             async with connect_runtime(settings) as runtime:

@@ -1,7 +1,7 @@
-"""What a build's steps are told when they speak to an ssh agent: by a real one, or in its place with keys of files.
+"""SSH agent for build steps: proxy requests to a real agent, or serve them from key files.
 
-They may list keys and have them sign. They can neither add nor remove any, lock the agent, or have it load a library.
-The messages are those of draft-miller-ssh-agent.
+Steps may list keys and request signatures. They cannot add or remove keys, lock the agent, or make it load a library.
+The protocol is draft-miller-ssh-agent.
 """
 
 import asyncio
@@ -14,13 +14,13 @@ from typing import Any
 from pyswarm.proto.errors import InvalidArgument
 
 Agent = str | Sequence[Any]
-"""The socket of one, or private keys."""
+"""The path of an agent's socket, or private keys."""
 Ask = Callable[[bytes], Awaitable[bytes]]
 
 _FAILURE, _LIST, _LISTED, _SIGN, _SIGNED = (bytes([number]) for number in (5, 11, 12, 13, 14))
 _RSA_SHA256, _RSA_SHA512 = 2, 4
 _MESSAGE_BYTES_MAX = 256 * 1024
-"""As OpenSSH's."""
+"""The same limit as OpenSSH's."""
 _KEY_BYTES_MAX = 100 * 1024
 
 
@@ -33,7 +33,7 @@ def key_in(path: Path) -> Any:
     with path.open("rb") as file:
         data = file.read(_KEY_BYTES_MAX)
     load = serialization.load_ssh_private_key if b"OPENSSH PRIVATE" in data else serialization.load_pem_private_key
-    remedy = 'Give one with a passphrase to an agent: eval "$(ssh-agent)"; ssh-add KEY; then --ssh default.'
+    remedy = 'If the key has a passphrase, add it to an agent: eval "$(ssh-agent)"; ssh-add KEY; then --ssh default.'
     try:
         key = load(data, None)
         _public(key)
@@ -47,7 +47,7 @@ def key_in(path: Path) -> Any:
 async def converse(
     agent: Agent, heard: Callable[[], Awaitable[bytes]], say: Callable[[bytes], Awaitable[None]]
 ) -> None:
-    """Serve one connection, until nothing is `heard` or either end is done. Raises OSError."""
+    """Serve one connection until `heard` returns no data or either end closes. Raises OSError."""
     waiting = b""
     async with _opened(agent) as ask:
         while data := await heard():
@@ -100,7 +100,7 @@ def _answer(keys: Sequence[Any], message: bytes) -> bytes:
 
 
 def _signed(key: Any, kind: bytes, data: bytes, flags: int) -> tuple[bytes, bytes]:
-    """Return the name of a signature and its bytes; none with SHA-1."""
+    """Return the signature's algorithm name and its bytes. The bytes are empty for RSA with SHA-1, which is refused."""
     from cryptography.hazmat.primitives import hashes
     from cryptography.hazmat.primitives.asymmetric import padding, utils
 

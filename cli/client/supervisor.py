@@ -1,4 +1,4 @@
-"""pyswarmd's socket: one JSON object a line each way (docs/reference/seams.md)."""
+"""Client for pyswarmd's socket: newline-delimited JSON in both directions (docs/reference/seams.md)."""
 
 import asyncio
 import contextlib
@@ -34,12 +34,12 @@ async def ask(
     say: Callable[[str], None] = lambda _: None,
     **arguments: Any,
 ) -> dict[str, Any]:
-    """Send one request and return pyswarmd's answer; `say` gets what it tells meanwhile.
+    """Send one request and return pyswarmd's reply. Progress messages are passed to `say`.
 
-    `timeout_seconds` begin anew whenever it tells something: how long an operation may take is for pyswarmd to say.
-    pyswarmd finishes what it was asked for also when nobody waits any more, which `say` gets on an interrupt.
+    `timeout_seconds` is an idle timeout that each progress message resets: pyswarmd decides how long an operation may
+    take. pyswarmd finishes the operation even if the client disconnects; on an interrupt, `say` gets a note about that.
 
-    Raises the SwarmError that pyswarmd answers with, Unavailable when it does not answer, and FailedPrecondition with
+    Raises the SwarmError that pyswarmd replies with, Unavailable if it does not reply, and FailedPrecondition with
     `--host`.
     """
     must_be_here(settings)

@@ -12,7 +12,7 @@ from pyswarm.proto.v1.control_pb2_grpc import ControlStub, DiscoveryStub
 
 
 async def one_task(client: ControlClient, reference: str) -> TaskList:
-    """Return a list of the one task that `reference` means. Raises NotFound, InvalidArgument."""
+    """Return a list with the one task that `reference` names. Raises NotFound, InvalidArgument."""
     match = await _find_on_manager(client, reference)
     listed = await client.tasks(ids=[match.task.id]) if match else None
     if listed is None or not listed.tasks:

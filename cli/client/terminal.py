@@ -1,4 +1,4 @@
-"""Our own terminal while a program elsewhere has it: raw mode, its size, and standard input."""
+"""The local terminal while it is attached to a remote process: raw mode, size, signals and standard input."""
 
 import asyncio
 import os
@@ -16,9 +16,9 @@ _MOST_SIGNALS = 64
 
 @contextmanager
 def raw_terminal() -> Iterator[None]:
-    """Hand every key on as it is; everything as before afterwards."""
+    """Put the terminal in raw mode, and restore its settings afterwards."""
     before = termios.tcgetattr(sys.stdin)
-    # At once: waiting would throw away what was typed ahead.
+    # TCSANOW: the default, TCSAFLUSH, would discard type-ahead.
     tty.setraw(sys.stdin, termios.TCSANOW)
     try:
         yield
@@ -27,7 +27,7 @@ def raw_terminal() -> Iterator[None]:
 
 
 def terminal_size() -> tuple[int, int]:
-    """Return (rows, columns), of the terminal itself where there is one: LINES and COLUMNS may be of another."""
+    """Return (rows, columns). Prefers the terminal itself, because LINES and COLUMNS may describe another one."""
     try:
         size = os.get_terminal_size(sys.stdout.fileno())
     except OSError:
@@ -50,12 +50,12 @@ async def resizes() -> AsyncIterator[tuple[int, int]]:
 
 
 async def caught_signals(numbers: Sequence[int]) -> AsyncIterator[int]:
-    """Yield the signals that we get instead of obeying them."""
+    """Catch these signals and yield them, instead of taking their default action."""
     caught: asyncio.Queue[int] = asyncio.Queue(_MOST_SIGNALS)
     loop = asyncio.get_running_loop()
 
     def note(number: int) -> None:
-        if not caught.full():  # one that was sent so often already is one and the same
+        if not caught.full():  # with a full queue, further signals are coalesced
             caught.put_nowait(number)
 
     for number in numbers:
@@ -69,7 +69,7 @@ async def caught_signals(numbers: Sequence[int]) -> AsyncIterator[int]:
 
 
 async def standard_input() -> AsyncIterator[bytes]:
-    """Yield what comes on standard input until its end."""
+    """Yield data from standard input until EOF."""
     descriptor = sys.stdin.fileno()
     while data := await _read(descriptor):
         yield data
@@ -81,7 +81,7 @@ async def _read(descriptor: int) -> bytes:
     try:
         loop.add_reader(descriptor, ready.set)
     except PermissionError:
-        return os.read(descriptor, _READ_BYTES)  # a file: it never makes us wait
+        return os.read(descriptor, _READ_BYTES)  # a regular file never blocks
     try:
         await ready.wait()
         return os.read(descriptor, _READ_BYTES)

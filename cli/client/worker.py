@@ -1,4 +1,4 @@
-"""This node's worker, through its unix socket: containers of one's own, and networks of this node."""
+"""Channel to this node's worker, which serves standalone containers and local networks on a unix socket."""
 
 import asyncio
 from collections.abc import AsyncIterator, Sequence
@@ -27,24 +27,24 @@ async def worker_channel(settings: Settings) -> AsyncIterator[Any]:
 
 
 async def have_served(settings: Settings, *sockets: Path) -> None:
-    """Return once these sockets of the node's daemons answer. pyswarmd is started if they do not."""
+    """Wait until these sockets of the node's daemons accept connections, starting pyswarmd if needed."""
     if await _are_up(sockets):
         return
     await ensure_running(settings)
     try:
         async with asyncio.timeout(START_TIMEOUT_SECONDS):
-            # A socket's appearance is no event that asyncio can wait for without a file watch of our own.
+            # Poll: asyncio cannot wait for a socket file to appear without a file watch.
             while not await _are_up(sockets):  # noqa: ASYNC110
                 await asyncio.sleep(0.05)
     except TimeoutError as error:
         raise Unavailable(
             "this node's worker or its runtime does not run",
-            remedy="`pyswarm info` tells why. After an upgrade, restart pyswarmd.",
+            remedy="Run `pyswarm info` for the cause. After an upgrade, restart pyswarmd.",
         ) from error
 
 
 async def _are_up(sockets: Sequence[Path]) -> bool:
-    """A daemon that was killed leaves its socket behind: only a connection tells."""
+    """Connect to each socket: a killed daemon leaves its socket file behind."""
     for socket in sockets:
         if not is_served(socket):
             return False

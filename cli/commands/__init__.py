@@ -1,1 +1,1 @@
-"""Commands by their nouns: parse the line, call the cluster, hand the answer to `view`. No decisions, no layout."""
+"""The commands: each parses its arguments, calls the cluster and passes the result to `view`, which formats it."""

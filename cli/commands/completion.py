@@ -1,4 +1,4 @@
-"""`pyswarm completion`: what a shell needs to complete commands and flags."""
+"""`pyswarm completion`: shell completion for commands and flags."""
 
 import click
 from click.shell_completion import get_completion_class
@@ -8,7 +8,7 @@ from pyswarm.cli.noun import Command
 
 @click.command(
     cls=Command,
-    help="Print the completion script of a shell. For bash, in ~/.bashrc: `source <(pyswarm completion bash)`.",
+    help="Print a shell completion script. For bash, add to ~/.bashrc: `source <(pyswarm completion bash)`.",
 )
 @click.argument("shell", type=click.Choice(["bash", "zsh", "fish"]))
 @click.pass_context

@@ -1,4 +1,4 @@
-"""`pyswarm system df`."""
+"""`pyswarm system df`: disk usage of images, containers, volumes and the build cache."""
 
 import click
 
@@ -26,8 +26,8 @@ from pyswarm.cli.view.table import render_list
 from pyswarm.proto.clock import SYSTEM_CLOCK
 
 
-@click.command("df", cls=Command, help="Show what images, containers, volumes and builds take up on this node's disk.")
-@click.option("-v", "--verbose", is_flag=True, help="Each of them")
+@click.command("df", cls=Command, help="Show this node's disk usage: images, containers, volumes and build cache.")
+@click.option("-v", "--verbose", is_flag=True, help="Show detailed information on space usage")
 @format_option
 @pass_settings
 def disk_usage(settings: Settings, verbose: bool, format_: str) -> None:

@@ -1,4 +1,4 @@
-"""`pyswarm doctor`: whether this machine is fit to be a node, and reaches its managers."""
+"""`pyswarm doctor`: check that this machine can be a node and can reach its managers."""
 
 import json
 from collections import Counter
@@ -20,11 +20,19 @@ from pyswarm.proto.errors import InvalidArgument
 
 @click.command(
     cls=Command,
-    help="Check this machine, and its ways to these managers or else to its own. Changes nothing; status 1 on errors.",
+    help=(
+        "Check this machine and its connectivity to the given managers (default: its own). Changes nothing; "
+        "exits with status 1 on errors."
+    ),
 )
 @click.option("--format", "format_", type=click.Choice(["json"]), help="Print each finding as a line of JSON")
-@click.option("--strict", is_flag=True, help="Status 1 on warnings, too")
-@click.option("--data-path-port", type=click.IntRange(1, 65534), metavar="PORT", help="The cluster's UDP port (4789)")
+@click.option("--strict", is_flag=True, help="Exit with status 1 on warnings, too")
+@click.option(
+    "--data-path-port",
+    type=click.IntRange(1, 65534),
+    metavar="PORT",
+    help="The cluster's UDP data path port (default 4789)",
+)
 @click.argument("managers", metavar="[HOST[:PORT]...]", nargs=-1)
 @pass_settings
 def doctor(
@@ -33,8 +41,10 @@ def doctor(
     must_be_here(settings)
     remotes = list(dict.fromkeys(map(with_port, managers)))
     if any(int(remote.rpartition(":")[2]) >= 65535 for remote in remotes):
-        raise InvalidArgument("a manager's port is below 65535: it needs the next one, too", remedy="Check the port.")
-    # Only now: it brings gRPC, which the flags' errors need not wait for.
+        raise InvalidArgument(
+            "a manager's port must be below 65535: it also uses the next port", remedy="Check the port."
+        )
+    # Imported late: it loads gRPC, which would delay errors about flags.
     from pyswarm.cli.doctor.look_node import gather_facts
 
     facts = run(gather_facts(settings, remotes, data_path_port=data_path_port))

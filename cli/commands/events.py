@@ -1,4 +1,4 @@
-"""`pyswarm events`."""
+"""`pyswarm events`: stream and filter cluster events."""
 
 import asyncio
 from collections.abc import Sequence
@@ -38,8 +38,10 @@ EVENT_FILTERS = ("type", "event", "id", "name", *_BY_TYPE)
 
 @click.command(
     cls=Command,
-    help="Tell what happens to nodes, services, tasks, networks, secrets, configs and stacks, until interrupted. With "
-    "--since also what has happened, as far as the manager that answers remembers.",
+    help=(
+        "Get real time events of nodes, services, tasks, networks, secrets, configs and stacks, until "
+        "interrupted. --since also shows past events, as far back as the connected manager's history goes."
+    ),
 )
 @event_bounds_options
 @filter_option
@@ -61,7 +63,7 @@ async def _tell(settings: Settings, *, since: float, until: float, wanted: Filte
         wanted = await add_current_ids(wanted, "task", partial(_task_id, client))
         stream = follow_events(lambda at: ask(since=at), since=since, now=now, is_event=lambda event: bool(event.type))
         try:
-            # One that lies in the past is the manager's to keep: it knows when it has told everything.
+            # If `until` is in the past, the manager ends the stream: it knows when it has sent everything.
             async with asyncio.timeout(left if left is not None and left > 0 else None):
                 async for event in stream:
                     if not event.type:
@@ -69,7 +71,7 @@ async def _tell(settings: Settings, *, since: float, until: float, wanted: Filte
                     elif _is_wanted(event, wanted):
                         echo_event(cluster_event_json(event) | {"Index": event.index}, event.at, format_)
         except TimeoutError:
-            pass  # `until` has come
+            pass  # `until` was reached
 
 
 async def _task_id(client: ControlClient, reference: str) -> str:
@@ -82,7 +84,7 @@ def _warn_of_a_gap(remembered_since: float, since: float) -> None:
 
 
 def _is_wanted(event: pb.ClusterEvent, wanted: Filters) -> bool:
-    """Filters of one key are alternatives, those of different keys must all hold."""
+    """Values of one filter key are ORed, different keys are ANDed."""
     attributes = event.attributes
     for key, values in wanted.given.items():
         if key == "task" and event.type == "task":

@@ -1,4 +1,4 @@
-"""Run a command that ends by looking on while services converge; Ctrl-C leaves them alone then and says so."""
+"""Run a command that ends by waiting for services to converge. Ctrl-C then stops only the waiting, with a notice."""
 
 import asyncio
 import sys
@@ -17,11 +17,11 @@ from pyswarm.cli.progress.reporter import Reporter
 
 
 class _LeftAlone(Exception):
-    """The command was interrupted when it only looked on."""
+    """The command was interrupted while it was only waiting for the result."""
 
 
 def run_and_follow(command: Coroutine[Any, Any, None], *, look: str) -> None:
-    """Run; when interrupted while looking on, tell that the work goes on, and `look`, the command that shows it."""
+    """Run the command. If it is interrupted while waiting, print that the work continues and `status_command`."""
     try:
         run(command)
     except _LeftAlone:
@@ -31,7 +31,7 @@ def run_and_follow(command: Coroutine[Any, Any, None], *, look: str) -> None:
 
 @contextmanager
 def looking_on() -> Iterator[None]:
-    """What is waited for in here goes on without us. An interrupt before may have come too early for it to begin."""
+    """Mark a wait for work that continues without the CLI. After an earlier interrupt, it may not have started."""
     try:
         yield
     except asyncio.CancelledError:

@@ -1,4 +1,4 @@
-"""Change a service or node that the managers write to as well."""
+"""Optimistic concurrency for updates of services and nodes, which the managers also write to."""
 
 from collections.abc import Awaitable, Callable
 from typing import TypeVar
@@ -13,11 +13,12 @@ ATTEMPTS = 5
 
 
 async def in_sequence(read: Callable[[], Awaitable[Changed]], write: Callable[[Changed], Awaitable[T]]) -> T:
-    """Write what was read and changed; again, when only the managers have written in between.
+    """Read, modify and write; retry on a version conflict if the spec has not changed.
 
-    They do whenever an update begins or ends: scripts that change a service twice would stumble over it.
+    The managers write whenever an update starts or ends, which would otherwise break scripts that change a service
+    twice.
 
-    Raises OutOfSequence when somebody else has changed the spec: that is not to be overwritten unseen.
+    Raises OutOfSequence if another client has changed the spec, so that its change is not silently overwritten.
     """
     found = await read()
     for _ in range(ATTEMPTS - 1):

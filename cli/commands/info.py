@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
 STATUS_TIMEOUT_SECONDS = 10.0
 LEADER_SECONDS = 2.0
-"""How long the leader is waited for: `info` is what people ask when there may be none."""
+"""How long to wait for the leader. Short, because users run `info` when there may be none."""
 
 
 @click.command(cls=Command, help="Show this node, its daemons and its cluster.")
@@ -38,7 +38,7 @@ def info(settings: Settings, format_: str) -> None:
 
 
 async def _info(settings: Settings) -> dict[str, Any]:
-    """Ask pyswarmd, and the manager where there is one; a manager that does not answer is part of the answer."""
+    """Query pyswarmd, and the manager if there is one. A manager's failure is reported in the result."""
     if settings.host:
         return await _manager(settings)
     status = await ask(settings, "status", timeout_seconds=STATUS_TIMEOUT_SECONDS)
@@ -53,7 +53,7 @@ async def _info(settings: Settings) -> dict[str, Any]:
         except SwarmError as error:
             found["Error"] = error.message if not isinstance(error, Locked) else f"{error.message}. {error.remedy}"
     for daemon in status.get("daemons") or ():
-        # It is started again and again: what it says when it ends is the cause of all else.
+        # The daemon is in a restart loop: its last error is the root cause of any other.
         if said := daemon.get("says"):
             found["Error"] = said
     if (full := full_disk(settings.paths)) is not None:
@@ -83,7 +83,7 @@ async def _manager(settings: Settings) -> dict[str, Any]:
 
 
 async def _network_settings(client: "ControlClient") -> dict[str, Any]:
-    """Return what the cluster's settings say of networks; nothing while no leader tells them."""
+    """Return the cluster's network settings, or nothing if no leader answers in time."""
     try:
         async with asyncio.timeout(LEADER_SECONDS):
             return network_info((await client.cluster()).spec)

@@ -1,4 +1,4 @@
-"""`pyswarm inspect`: whatever goes by a name, first on this node, then in the cluster."""
+"""`pyswarm inspect`: find an object of any type by name, first on this node, then in the cluster."""
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Any
@@ -90,12 +90,12 @@ _KINDS: Mapping[str, Callable[[Settings, str], Awaitable[Json]]] = {
 """In the order in which they are tried, which is Docker's."""
 
 _ON_THIS_NODE = ("container", "image", "volume")
-"""What another host's manager cannot tell of."""
+"""Types that a remote manager cannot look up."""
 
 
-@click.command(cls=Command, help="Print everything about what goes by these names, as JSON.")
+@click.command(cls=Command, help="Return low-level information on objects of any type, as JSON.")
 @object_format_option
-@click.option("--type", "kind", type=click.Choice(list(_KINDS)), help="Look among these only")
+@click.option("--type", "kind", type=click.Choice(list(_KINDS)), help="Only inspect objects of the given type")
 @click.argument("names", metavar="NAME...", nargs=-1, required=True)
 @pass_settings
 def inspect(settings: Settings, format_: str, kind: str | None, names: Sequence[str]) -> None:
@@ -106,7 +106,7 @@ def inspect(settings: Settings, format_: str, kind: str | None, names: Sequence[
 
 
 async def _find(settings: Settings, name: str, kinds: Sequence[str]) -> Json:
-    """Return the first of this name. Raises NotFound, or why some could not be looked through."""
+    """Return the first object with this name. Raises NotFound, or the error that prevented searching a type."""
     unseen: SwarmError | None = None
     elsewhere: TaskNotHere | None = None
     for kind in kinds:
@@ -117,10 +117,10 @@ async def _find(settings: Settings, name: str, kinds: Sequence[str]) -> Json:
         except (NotFound, InvalidReference):
             continue
         except SwarmError as error:
-            # An ambiguous name says more than a kind that cannot be looked through.
+            # An ambiguous name is the more useful error, compared with a type that could not be searched.
             unseen = unseen if isinstance(unseen, InvalidArgument) else error
     raise (
         elsewhere
         or unseen
-        or NotFound(f"no such object: {name}", remedy="`pyswarm --help` names the kinds that can be listed.")
+        or NotFound(f"no such object: {name}", remedy="See `pyswarm --help` for the object types that can be listed.")
     )

@@ -1,4 +1,4 @@
-"""Following tasks on their way: until a drained node is empty, a rebalance is over, a removed stack's have ended."""
+"""Wait for tasks to move or stop: after a node drain, a rebalance, or the removal of a stack."""
 
 from collections.abc import Callable, Sequence
 
@@ -17,13 +17,13 @@ STOP_SLACK_SECONDS = 60.0
 """How long a node may take to stop a task, beyond the task's own drain delay and stop grace period."""
 
 MOVE_SECONDS_MAX = 600.0
-"""Managers give a move up after half of this, so it is reached only if they fail to."""
+"""Managers abandon a move after half of this, so it is reached only if they fail to do so."""
 
 
 async def until_left(client: ControlClient, node_id: str, *, say: Say) -> None:
-    """Return once no task is left on a drained node; tell how many there are, and what the rest waits for.
+    """Wait until a drained node has no tasks; report how many remain and what they are waiting for.
 
-    Raises FailedPrecondition when the node is made active again meanwhile, or does not stop its tasks in time.
+    Raises FailedPrecondition if the node is made active again meanwhile, or does not stop its tasks in time.
     """
     report = _without_repeats(say)
 
@@ -64,14 +64,14 @@ async def until_moved(client: ControlClient, task_ids: Sequence[str], *, say: Sa
         if moving:
             error = FailedPrecondition(
                 "; ".join([f"no task has been moved for {MOVE_SECONDS_MAX:g} s", *reasons[:1]]),
-                remedy=f"`pyswarm why {moving[0].id[:12]}` says more.",
+                remedy=f"Run `pyswarm why {moving[0].id[:12]}` for details.",
             )
             return Remaining(len(moving), MOVE_SECONDS_MAX, error)
         stayed = [t for t in found if t.is_live]
         if stayed:
             raise FailedPrecondition(
                 f"{len(stayed)} tasks could not be moved in time and stay where they are",
-                remedy=f"`pyswarm why {stayed[0].id[:12]}` says more.",
+                remedy=f"Run `pyswarm why {stayed[0].id[:12]}` for details.",
             )
         return None
 
@@ -129,7 +129,7 @@ def _held(listed: TaskList) -> list[Task]:
 
 
 async def _waiting_for(client: ControlClient, left: Sequence[Task]) -> list[str]:
-    """Return what these tasks, and those in their place, wait for."""
+    """Return what these tasks and their replacements are waiting for."""
     if not left:
         return []
     listed = await client.tasks(service_ids=sorted({t.service_id for t in left}))

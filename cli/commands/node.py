@@ -1,4 +1,4 @@
-"""`pyswarm node …`."""
+"""`pyswarm node …`: list, inspect, update, promote, demote and remove nodes."""
 
 from collections.abc import Callable, Sequence
 
@@ -67,8 +67,8 @@ def list_nodes(settings: Settings, filters: Sequence[str], format_: str, quiet: 
     warn_of(trouble_warnings(nodes))
 
 
-@node.command(help="Show nodes in full; `self` is the manager that answers.")
-@click.option("--pretty", is_flag=True, help="Print for people")
+@node.command(help="Display detailed information on one or more nodes. `self` is the connected manager.")
+@click.option("--pretty", is_flag=True, help="Print the information in a human friendly format")
 @object_format_option
 @click.argument("names", metavar="NODE...", nargs=-1, required=True)
 @pass_settings
@@ -85,7 +85,7 @@ def inspect(settings: Settings, pretty: bool, format_: str, names: Sequence[str]
     echo_each_failure(failures)
 
 
-@node.command(help="List the tasks on nodes (default: the manager that answers).")
+@node.command(help="List tasks running on one or more nodes (default: the connected manager).")
 @filter_option
 @format_option
 @quiet_option
@@ -115,20 +115,22 @@ def ps(
     echo_each_failure(failures)
 
 
-@node.command(help="Change a node's availability, role or labels.")
-@click.option("--availability", type=AVAILABILITY, help="Whether the node gets tasks")
+@node.command(help="Update a node's availability, role or labels.")
+@click.option("--availability", type=AVAILABILITY, help="Availability of the node")
 @click.option(
-    "--drain-timeout", type=DURATION, help="How long tasks may stay until others run in their place; 0: not at all (5m)"
+    "--drain-timeout",
+    type=DURATION,
+    help="How long tasks may keep running until their replacements run; 0 stops them at once (default 5m)",
 )
 @click.option("--wait", is_flag=True, help="With --availability drain: wait until no task is left on the node")
 @click.option("--role", type=ROLE, help="Role of the node")
-@click.option("--label-add", multiple=True, metavar="NAME=VALUE", help="Add or change a label")
-@click.option("--label-rm", multiple=True, metavar="NAME", help="Remove a label")
+@click.option("--label-add", multiple=True, metavar="NAME=VALUE", help="Add or update a node label")
+@click.option("--label-rm", multiple=True, metavar="NAME", help="Remove a node label")
 @click.option(
     "--advertise-addr",
     default="",
     metavar="IP|INTERFACE",
-    help="Address that other nodes shall use from now on; only of this machine's own node",
+    help="New address to advertise to other nodes; only for this machine's own node",
 )
 @click.argument("name", metavar="NODE")
 @pass_settings
@@ -177,22 +179,22 @@ def update(
     click.echo(name)
 
 
-@node.command(help="Make nodes managers.")
+@node.command(help="Promote one or more nodes to manager.")
 @click.argument("names", metavar="NODE...", nargs=-1, required=True)
 @pass_settings
 def promote(settings: Settings, names: Sequence[str]) -> None:
     _set_role(settings, names, Role.MANAGER)
 
 
-@node.command(help="Make managers workers.")
+@node.command(help="Demote one or more nodes from manager.")
 @click.argument("names", metavar="NODE...", nargs=-1, required=True)
 @pass_settings
 def demote(settings: Settings, names: Sequence[str]) -> None:
     _set_role(settings, names, Role.WORKER)
 
 
-@node.command("rm", help="Remove nodes that have left the cluster, and void their certificates.")
-@click.option("-f", "--force", is_flag=True, help="Remove a node even if it is up")
+@node.command("rm", help="Remove one or more nodes that have left the cluster, and revoke their certificates.")
+@click.option("-f", "--force", is_flag=True, help="Force remove a node, even if it is up")
 @click.argument("names", metavar="NODE...", nargs=-1, required=True)
 @pass_settings
 def remove(settings: Settings, force: bool, names: Sequence[str]) -> None:
@@ -222,7 +224,7 @@ def _set_role(settings: Settings, names: Sequence[str], role: Role) -> None:
 
 
 async def _own_manager_last(client: ControlClient, names: Sequence[str]) -> Sequence[str]:
-    """Return the names with that of the manager that answers at the end: once it is a worker, it answers no more."""
+    """Sort the connected manager last: once demoted, it no longer serves requests."""
     if len(names) < 2:
         return names
     own = await client.node("self")
@@ -230,7 +232,7 @@ async def _own_manager_last(client: ControlClient, names: Sequence[str]) -> Sequ
 
 
 async def _change_role(client: ControlClient, name: str, role: Role) -> str:
-    """Write the role and return what to say about it."""
+    """Set the role and return the message to print."""
     word = role.name.lower()
     before = await _change(client, name, lambda spec: replace(spec, role=role))
     if before.spec.role is role:
@@ -243,7 +245,7 @@ async def _change_role(client: ControlClient, name: str, role: Role) -> str:
 
 
 async def _change(client: ControlClient, name: str, change: Callable[[NodeSpec], NodeSpec]) -> Node:
-    """Write what `change` makes of the node's spec, if it is different, and return the node as it was."""
+    """Apply `change` to the node's spec, write it if it differs, and return the node as it was before."""
 
     async def write(found: Node) -> Node:
         spec = change(found.spec)

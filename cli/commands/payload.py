@@ -71,7 +71,12 @@ def _group(kind: str, columns: Sequence[Column], find: Find, make: Make, remove:
 
     @group.command(help=f"Create a {kind} from a file, or from standard input (`-`).")
     @click.option("-l", "--label", "labels", multiple=True, metavar="NAME=VALUE", help=f"Labels of the {kind}")
-    @click.option("--template-driver", default="", metavar="golang", help="Fill it in for each task")
+    @click.option(
+        "--template-driver",
+        default="",
+        metavar="golang",
+        help="Template driver: expand the content as a template for each task",
+    )
     @click.argument("name")
     @click.argument("file", metavar="FILE|-")
     @pass_settings
@@ -101,8 +106,13 @@ def _group(kind: str, columns: Sequence[Column], find: Find, make: Make, remove:
         rows = [payload_row(payload, now=now) for payload in keep_payloads(run(found()), wanted)]
         echo_list(rows, columns, format_=format_, quiet=quiet)
 
-    @group.command(help=f"Show {kind}s in full{', but not what they hold' if kind == 'secret' else ''}.")
-    @click.option("--pretty", is_flag=True, help="Print for people")
+    @group.command(
+        help=(
+            "Display detailed information on one or more "
+            f"{kind}s{', but not what they hold' if kind == 'secret' else ''}."
+        )
+    )
+    @click.option("--pretty", is_flag=True, help="Print the information in a human friendly format")
     @object_format_option
     @click.argument("names", metavar=f"{kind.upper()}...", nargs=-1, required=True)
     @pass_settings
@@ -115,7 +125,7 @@ def _group(kind: str, columns: Sequence[Column], find: Find, make: Make, remove:
             echo_objects([payload_json(payload) for payload in payloads], format_)
         echo_each_failure(failures)
 
-    @group.command("rm", help=f"Remove {kind}s.")
+    @group.command("rm", help=f"Remove one or more {kind}s.")
     @click.argument("names", metavar=f"{kind.upper()}...", nargs=-1, required=True)
     @pass_settings
     def remove_each(settings: Settings, names: Sequence[str]) -> None:

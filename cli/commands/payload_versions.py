@@ -13,11 +13,16 @@ from pyswarm.proto.codec.validate_payload import BYTES_MAX
 
 def add_version_commands(group: click.Group, kind: str) -> None:
     @group.command(
-        help=f"Make a new version of a {kind} from a file, or from standard input (`-`), and update the services that "
-        "use it, each as its update settings say; the file stays where it is in their containers."
+        help=(
+            f"Create a new version of a {kind} from a file, or from standard input (`-`), and update the "
+            "services that use it, each with its own update settings. The file keeps its path in their "
+            "containers."
+        )
     )
-    @click.option("-d", "--detach", is_flag=True, help="Exit at once instead of following until it has converged")
-    @click.option("-q", "--quiet", is_flag=True, help="Show no progress")
+    @click.option(
+        "-d", "--detach", is_flag=True, help="Exit immediately instead of waiting for the services to converge"
+    )
+    @click.option("-q", "--quiet", is_flag=True, help="Suppress progress output")
     @click.argument("name")
     @click.argument("file", metavar="FILE|-")
     @pass_settings
@@ -28,12 +33,12 @@ def add_version_commands(group: click.Group, kind: str) -> None:
         )
 
     @group.command(help=f"Remove old versions of {kind}s that no service, rollback or task needs.")
-    @click.option("-a", "--all", "everything", is_flag=True, help=f"Remove every {kind} that nothing needs")
-    @click.option("-f", "--force", is_flag=True, help="Do not ask")
+    @click.option("-a", "--all", "everything", is_flag=True, help=f"Remove all unused {kind}s, not just old versions")
+    @click.option("-f", "--force", is_flag=True, help="Do not prompt for confirmation")
     @pass_settings
     def prune(settings: Settings, everything: bool, force: bool) -> None:
         if everything and not force:
-            click.confirm(f"This removes every {kind} that no service uses. Go on?", abort=True, err=True)
+            click.confirm(f"This will remove every {kind} that no service uses. Continue?", abort=True, err=True)
 
         async def remove() -> list[str]:
             async with connect(settings) as client:

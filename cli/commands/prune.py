@@ -1,4 +1,4 @@
-"""`container prune` and `system prune`: make room on this node."""
+"""`container prune` and `system prune`: free disk space on this node."""
 
 from collections.abc import Sequence
 
@@ -23,25 +23,29 @@ from pyswarm.proto.codec.human import size
 from pyswarm.proto.errors import SwarmError
 
 _filter_option = click.option(
-    "--filter", "filters", multiple=True, metavar="KEY=VALUE", help="Only what matches: until=TIME, label=NAME[=VALUE]"
+    "--filter",
+    "filters",
+    multiple=True,
+    metavar="KEY=VALUE",
+    help="Provide filter values: until=TIME, label=NAME[=VALUE]",
 )
 
 
-@click.command("prune", cls=Command, help="Remove containers that have ended, with their logs.")
-@click.option("-f", "--force", is_flag=True, help="Do not ask")
+@click.command("prune", cls=Command, help="Remove all stopped containers and their logs.")
+@click.option("-f", "--force", is_flag=True, help="Do not prompt for confirmation")
 @_filter_option
 @pass_settings
 def prune_containers(settings: Settings, force: bool, filters: Sequence[str]) -> None:
     wanted = parse_filters(filters, COMMON_FILTERS)
     if not force:
-        click.confirm("This removes all containers that have ended, with their logs. Go on?", abort=True, err=True)
+        click.confirm("This will remove all stopped containers and their logs. Continue?", abort=True, err=True)
     freed, failures = run(_remove_containers(settings, wanted))
     click.echo(f"Total reclaimed space: {size(freed)}")
     echo_each_failure(failures)
 
 
 async def _remove_containers(settings: Settings, wanted: Filters) -> tuple[int, list[SwarmError]]:
-    """Remove those that have ended; return how many bytes they had, and what failed."""
+    """Remove stopped containers; return the bytes reclaimed and the failures."""
     removed: list[str] = []
     async with connect_containers(settings) as client:
         selected = select_containers(*await client.snapshot(wanted), wanted, now=SYSTEM_CLOCK.now())
@@ -63,13 +67,11 @@ async def _remove_containers(settings: Settings, wanted: Filters) -> tuple[int, 
 @click.command(
     "prune",
     cls=Command,
-    help="Remove containers that have ended, images, build cache and unused networks; volumes with a name are kept.",
+    help="Remove stopped containers, unused images and networks, and build cache. Named volumes are kept.",
 )
-@click.option(
-    "-a", "--all", "everything", is_flag=True, help="Every image that no container uses, not only nameless ones"
-)
-@click.option("-f", "--force", is_flag=True, help="Do not ask")
-@click.option("--volumes", is_flag=True, help="Also nameless volumes that no container has")
+@click.option("-a", "--all", "everything", is_flag=True, help="Remove all unused images, not just dangling ones")
+@click.option("-f", "--force", is_flag=True, help="Do not prompt for confirmation")
+@click.option("--volumes", is_flag=True, help="Prune anonymous volumes")
 @_filter_option
 @pass_settings
 def prune_system(settings: Settings, everything: bool, force: bool, volumes: bool, filters: Sequence[str]) -> None:
@@ -77,11 +79,11 @@ def prune_system(settings: Settings, everything: bool, force: bool, volumes: boo
     wanted = parse_filters(filters, COMMON_FILTERS)
     is_manager = is_served(settings.paths.manager_socket)
     if not force:
-        which = "every image that no container uses" if everything else "images without a name"
+        which = "all unused images" if everything else "images without a name"
         networks = ", the cluster's and this node's unused networks" if is_manager else ", unused networks"
-        nameless = ", nameless volumes that no container has" if volumes else ""
+        nameless = ", unused anonymous volumes" if volumes else ""
         click.confirm(
-            f"This removes all containers that have ended{networks}{nameless}, build cache, and {which}. Go on?",
+            f"This will remove all stopped containers{networks}{nameless}, build cache, and {which}. Continue?",
             abort=True,
             err=True,
         )
@@ -89,7 +91,7 @@ def prune_system(settings: Settings, everything: bool, force: bool, volumes: boo
     try:
         run(remove_unused_networks(settings, wanted))
     except SwarmError as error:
-        # A full disk may be why the manager does not answer: images still have to go.
+        # The manager may be down because the disk is full, so remove images anyway.
         failures.append(error)
     if volumes and (unused := unused_volumes(settings, wanted)):
         failures += remove_volumes(settings, unused)

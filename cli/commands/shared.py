@@ -1,4 +1,4 @@
-"""Options that several commands have, and printing."""
+"""Options, output helpers and error handling shared by several commands."""
 
 import json
 import sys
@@ -25,28 +25,37 @@ Command = Callable[..., Any]
 T = TypeVar("T")
 
 TEXT_BYTES_MAX: Final = 4 * 1024**2
-"""Stack files and files of variables."""
+"""Size limit for stack files and env files."""
 
 
 def format_option(command: Command) -> Command:
     return click.option(
-        "--format", "format_", default="", metavar="json|TEMPLATE", help="Print with a Go template, or as JSON lines"
+        "--format",
+        "format_",
+        default="",
+        metavar="json|TEMPLATE",
+        help="Format output using a Go template, or as JSON lines",
     )(command)
 
 
 def object_format_option(command: Command) -> Command:
-    """As `format_option`, where `-f` is short for it: in lists that is a filter."""
-    text = "Print with a Go template, or as JSON"
+    """Like `format_option`, with `-f` as its short form. In list commands `-f` is `--filter`."""
+    text = "Format output using a Go template, or as JSON"
     return click.option("-f", "--format", "format_", default="", metavar="json|TEMPLATE", help=text)(command)
 
 
 def quiet_option(command: Command) -> Command:
-    return click.option("-q", "--quiet", is_flag=True, help="Print only ids")(command)
+    return click.option("-q", "--quiet", is_flag=True, help="Only display IDs")(command)
 
 
 def filter_option(command: Command) -> Command:
     return click.option(
-        "-f", "--filter", "filters", multiple=True, metavar="KEY=VALUE", help="Print only what matches"
+        "-f",
+        "--filter",
+        "filters",
+        multiple=True,
+        metavar="KEY=VALUE",
+        help="Filter output based on conditions provided",
     )(command)
 
 
@@ -55,28 +64,34 @@ def no_trunc_option(command: Command) -> Command:
 
 
 def details_option(command: Command) -> Command:
-    text = "Print the labels and variables that the log driver's options `labels` and `env` name"
+    text = "Show the labels and environment variables selected by the log options `labels` and `env`"
     return click.option("--details", is_flag=True, help=text)(command)
 
 
 def stopping_options(command: Command) -> Command:
     """`seconds` and `signal`: how a container is stopped."""
-    grace_help = "The grace period; -1: without an end"
+    grace_help = "Seconds to wait before killing the container; -1 waits forever"
     seconds = click.option("-t", "--timeout", "--time", "seconds", type=click.IntRange(min=-1), help=grace_help)
-    signal = click.option("-s", "--signal", default="", metavar="SIGNAL", help="By which it is asked to stop (its own)")
+    signal = click.option(
+        "-s",
+        "--signal",
+        default="",
+        metavar="SIGNAL",
+        help="Signal to send to the container (default: its stop signal)",
+    )
     return seconds(signal(command))
 
 
 def event_bounds_options(command: Command) -> Command:
-    """`since` and `until`: between which moments events are told."""
-    since_help = "Events since a moment (2026-01-02T13:23:37Z) or a length (42m)"
+    """`since` and `until`: the time range of events to show."""
+    since_help = "Show events since a timestamp (2026-01-02T13:23:37Z) or relative time (42m)"
     since = click.option("--since", default="", metavar="TIME", help=since_help)
-    until = click.option("--until", default="", metavar="TIME", help="Events until a moment; then it ends")
+    until = click.option("--until", default="", metavar="TIME", help="Stream events until this timestamp")
     return since(until(command))
 
 
 def echo_list(rows: Sequence[Row], columns: Sequence[Column], *, format_: str, quiet: bool, id_key: str = "ID") -> None:
-    """Print a list; nothing at all when it is empty and has no head."""
+    """Print a list; print nothing if it is empty and has no header."""
     text = render_list(rows, columns, format_=format_, quiet=quiet, id_key=id_key, exact_values=not sys.stdout.isatty())
     if rows or text:
         write_raw(sys.stdout, f"{text}\n")
@@ -112,10 +127,10 @@ def echo_objects(objects: Sequence[Mapping[str, Any]], format_: str) -> None:
 def parse_filters(
     texts: Sequence[str], known: Sequence[str], *, choices: Mapping[str, Sequence[str]] = MappingProxyType({})
 ) -> Filters:
-    """Return the filters that `key=value` options give.
+    """Parse `key=value` filter options.
 
-    Raises InvalidArgument for a key the list does not know, and for a value that is none of its `choices`: a script
-    would take a typing error for an empty list.
+    Raises InvalidArgument for an unknown key, and for a value that is not among its `choices`: otherwise a script would
+    mistake a typo for an empty list.
     """
     filters: dict[str, list[str]] = {}
     for text in texts:
@@ -130,9 +145,9 @@ def parse_filters(
 
 
 def content_of(file: str, *, most: int) -> bytes:
-    """Return what is in a file, or comes from standard input (`-`). Raises InvalidArgument, OSError.
+    """Read a file, or standard input (`-`). Raises InvalidArgument, OSError.
 
-    No more is read than is allowed, so that a wrong name does not fill the memory.
+    Stops reading at the limit, so that a wrong file name cannot exhaust memory.
     """
     with nullcontext(sys.stdin.buffer) if file == "-" else Path(file).open("rb") as source:
         content = source.read(most + 1)
@@ -143,7 +158,7 @@ def content_of(file: str, *, most: int) -> bytes:
 
 
 def text_of(file: str) -> str:
-    """Return a file's text without the mark that editors on Windows begin it with. Raises InvalidArgument, OSError."""
+    """Read a UTF-8 file, without the byte order mark that Windows editors add. Raises InvalidArgument, OSError."""
     content = content_of(file, most=TEXT_BYTES_MAX)
     try:
         return content.decode("utf-8-sig")
@@ -156,12 +171,12 @@ def text_of(file: str) -> str:
 
 
 def word_in(content: bytes) -> str:
-    """Return the token or key that a file holds, text or not."""
+    """Decode the token or key in a file's content, replacing bytes that cannot be decoded."""
     return content.decode(encoding_of(content), errors="replace").strip()
 
 
 def say(text: str) -> None:
-    """Tell on standard error what is going on, so that standard output holds the result alone."""
+    """Print a status message to standard error, so that standard output has only the result."""
     click.echo(text, err=True)
 
 
@@ -171,7 +186,7 @@ def warn_of(warnings: Iterable[str]) -> None:
 
 
 async def each_of(names: Sequence[str], do: Callable[[str], Awaitable[T]]) -> tuple[list[T], list[SwarmError]]:
-    """Do something for each name in turn; one that fails does not keep the others back."""
+    """Call `do` for each name in order, continuing after failures. Return the results and the failures."""
     done: list[T] = []
     failures: list[SwarmError] = []
     for name in names:
@@ -183,13 +198,13 @@ async def each_of(names: Sequence[str], do: Callable[[str], Awaitable[T]]) -> tu
 
 
 async def failures_of(names: Sequence[str], do: Callable[[str], Awaitable[None]]) -> list[SwarmError]:
-    """As `each_of`, for what has no result."""
+    """Like `run_for_each`, for actions without a result."""
     _, failures = await each_of(names, do)
     return failures
 
 
 def echo_each_failure(failures: Sequence[SwarmError]) -> None:
-    """Raise the only failure as it is; tell all of several and raise the last one."""
+    """Print all failures but the last, and raise the last one."""
     for error in failures[:-1]:
         say(error_text(error))
     if failures:

@@ -1,4 +1,4 @@
-"""`pyswarm version`: of this command, and of the manager it talks to."""
+"""`pyswarm version`: the versions of the CLI and of the connected manager."""
 
 import json
 import platform
@@ -14,7 +14,7 @@ from pyswarm.proto.errors import SwarmError
 from pyswarm.proto.version import VERSION
 
 
-@click.command(cls=Command, help="Show the versions of client and manager.")
+@click.command(cls=Command, help="Show the client and manager versions.")
 @object_format_option
 @pass_settings
 def version(settings: Settings, format_: str) -> None:

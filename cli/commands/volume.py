@@ -32,7 +32,7 @@ from pyswarm.proto.kept_volumes import read_kept_volumes
 from pyswarm.proto.model.spec import VolumeSpec
 
 
-@click.group(cls=Noun, help="Manage the volumes on this node: directories that outlive containers.")
+@click.group(cls=Noun, help="Manage the volumes on this node.")
 def volume() -> None:
     pass
 
@@ -47,10 +47,14 @@ def list_volumes(settings: Settings, filters: Sequence[str], format_: str, quiet
     echo_list(volume_rows(found), VOLUME_COLUMNS, format_=format_, quiet=quiet, id_key="Name")
 
 
-@volume.command(help="Make a volume. Services make those that they name by themselves.")
-@click.option("-d", "--driver", default="local", show_default=True, help="local, or a plugin of this node")
-@click.option("-o", "--opt", "options", multiple=True, metavar="KEY=VALUE", help="What to mount: type, device, o")
-@click.option("--label", "labels", multiple=True, metavar="KEY=VALUE", help="Set a label")
+@volume.command(help="Create a volume. Services create the volumes that they name automatically.")
+@click.option(
+    "-d", "--driver", default="local", show_default=True, help="Volume driver name: local, or a plugin on this node"
+)
+@click.option(
+    "-o", "--opt", "options", multiple=True, metavar="KEY=VALUE", help="Set driver specific options: type, device, o"
+)
+@click.option("--label", "labels", multiple=True, metavar="KEY=VALUE", help="Set metadata for a volume")
 @click.argument("name", required=False)
 @pass_settings
 def create(settings: Settings, driver: str, options: Sequence[str], labels: Sequence[str], name: str | None) -> None:
@@ -66,20 +70,22 @@ def create(settings: Settings, driver: str, options: Sequence[str], labels: Sequ
     click.echo(made)
 
 
-@volume.command(help="Print everything about volumes, as JSON.")
-@click.option("-f", "--format", "format_", default="", metavar="TEMPLATE", help="Print with a Go template")
+@volume.command(help="Display detailed information on one or more volumes.")
+@click.option("-f", "--format", "format_", default="", metavar="TEMPLATE", help="Format output using a Go template")
 @click.argument("names", metavar="VOLUME...", nargs=-1, required=True)
 @pass_settings
 def inspect(settings: Settings, format_: str, names: Sequence[str]) -> None:
     known = {each.name: each for each in run(_all(settings))}
     found = [volume_json(known[name]) for name in names if name in known]
     echo_objects(found, format_)
-    remedy = "`pyswarm volume ls` lists this node's."
+    remedy = "Run `pyswarm volume ls` to list this node's volumes."
     echo_each_failure([NotFound(f"no such volume: {name}", remedy=remedy) for name in names if name not in known])
 
 
-@volume.command("rm", help="Remove volumes that no container has, with all that is in them.")
-@click.option("-f", "--force", is_flag=True, help="Do not mind when there is no such volume")
+@volume.command(
+    "rm", help="Remove one or more volumes and their data. A volume that a container uses cannot be removed."
+)
+@click.option("-f", "--force", is_flag=True, help="Do not fail if a volume does not exist")
 @click.argument("names", metavar="VOLUME...", nargs=-1, required=True)
 @pass_settings
 def remove(settings: Settings, force: bool, names: Sequence[str]) -> None:
@@ -94,10 +100,12 @@ def remove(settings: Settings, force: bool, names: Sequence[str]) -> None:
     echo_each_failure(run(_each(settings, names, remove_one)))
 
 
-@volume.command(help="Remove nameless volumes that no container has. Those with the data of a service always stay.")
-@click.option("-a", "--all", "with_named", is_flag=True, help="Also those with a name")
-@click.option("-f", "--force", is_flag=True, help="Do not ask")
-@click.option("--filter", "filters", multiple=True, metavar="label=NAME[=VALUE]", help="Only those with a label")
+@volume.command(help="Remove unused anonymous volumes. Volumes that hold a service's data are never removed.")
+@click.option("-a", "--all", "with_named", is_flag=True, help="Remove all unused volumes, not just anonymous ones")
+@click.option("-f", "--force", is_flag=True, help="Do not prompt for confirmation")
+@click.option(
+    "--filter", "filters", multiple=True, metavar="label=NAME[=VALUE]", help="Only remove volumes with this label"
+)
 @pass_settings
 def prune(settings: Settings, with_named: bool, force: bool, filters: Sequence[str]) -> None:
     wanted = parse_filters(filters, VOLUME_FILTERS)
@@ -111,12 +119,12 @@ def prune(settings: Settings, with_named: bool, force: bool, filters: Sequence[s
         )
         return
     if not force:
-        click.confirm(f"This removes for good: {', '.join(unused)}. Go on?", abort=True, err=True)
+        click.confirm(f"This will permanently remove: {', '.join(unused)}. Continue?", abort=True, err=True)
     echo_each_failure(remove_volumes(settings, unused))
 
 
 def unused_volumes(settings: Settings, filters: Filters) -> list[str]:
-    """Return the names of the volumes that a prune removes, and say why others that no container has stay."""
+    """Return the names of the volumes to prune, and print why other unused volumes are kept."""
     service_data = read_kept_volumes(settings.paths.kept_volumes_file)
 
     async def select() -> VolumeSelection:

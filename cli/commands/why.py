@@ -1,4 +1,4 @@
-"""`pyswarm why`."""
+"""`pyswarm why`: explain the state of a task, a service or a node."""
 
 import json
 
@@ -17,8 +17,10 @@ from pyswarm.proto.v1 import control_pb2 as pb
 
 @click.command(
     cls=Command,
-    help="Say why a task, a service or a node is as it is: what each filter says of the nodes, what led there and what "
-    "would help. A task goes by its id or SERVICE.SLOT.",
+    help=(
+        "Explain the state of a task, a service or a node: each scheduler filter's result for the nodes, the "
+        "events that led there, and what would help. Name a task by its id or as SERVICE.SLOT."
+    ),
 )
 @format_option
 @click.argument("name", metavar="TASK|SERVICE|NODE")

@@ -1,4 +1,4 @@
-"""What `pyswarm doctor` finds out about a machine and its ways to the managers. It mends nothing and starts nothing.
+"""The checks of `pyswarm doctor`: this machine, and its connectivity to the managers. They repair and start nothing.
 
-The `look_*` modules gather the records of `facts.py`; the `of_*` modules make findings of them, and are pure.
+The `probe_*` modules gather the records of `facts.py`; the `*_findings` modules turn them into findings, and are pure.
 """

@@ -1,1 +1,1 @@
-"""The commands about the containers of this node; what several nouns share lies one folder up."""
+"""Commands for this node's containers. Code shared with other commands is in the parent package."""

@@ -1,4 +1,4 @@
-"""`pyswarm container …`: the containers on this node, whoever made them."""
+"""`pyswarm container …`: all containers on this node, both standalone and those of tasks."""
 
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
@@ -64,11 +64,13 @@ container.add_command(stats)
 container.add_command(top)
 
 
-@container.command("ls", help="List containers: those that run, or all.")
-@click.option("-a", "--all", "show_all", is_flag=True, help="Those that do not run, too")
-@click.option("-n", "--last", type=int, default=-1, metavar="N", help="The newest N, whether or not they run")
-@click.option("-l", "--latest", is_flag=True, help="The newest one, whether or not it runs")
-@click.option("-s", "--size", "with_size", is_flag=True, help="What they take up on the disk")
+@container.command("ls", help="List containers.")
+@click.option("-a", "--all", "show_all", is_flag=True, help="Show all containers (default shows just running)")
+@click.option(
+    "-n", "--last", type=int, default=-1, metavar="N", help="Show the N last created containers (includes all states)"
+)
+@click.option("-l", "--latest", is_flag=True, help="Show the latest created container (includes all states)")
+@click.option("-s", "--size", "with_size", is_flag=True, help="Display total file sizes")
 @filter_option
 @format_option
 @quiet_option
@@ -102,12 +104,12 @@ def list_containers(
 container.add_command(list_containers, "ps")
 
 
-@container.command(help="Print everything about containers, as JSON.")
+@container.command(help="Display detailed information on one or more containers.")
 @object_format_option
 @click.argument("names", metavar="CONTAINER...", nargs=-1, required=True)
 @pass_settings
 def inspect(settings: Settings, format_: str, names: Sequence[str]) -> None:
-    # Not at the top: it brings the managers' client, which `exec` and the others would wait for.
+    # Imported late: it loads the managers' client, which would slow down `exec` and the other commands.
     from pyswarm.cli.commands.networks.network_inspect import with_its_networks
 
     found = []
@@ -120,14 +122,23 @@ def inspect(settings: Settings, format_: str, names: Sequence[str]) -> None:
     echo_each_failure(failures)
 
 
-@container.command(help="Print what a container wrote.")
-@click.option("-f", "--follow", is_flag=True, help="Go on with what it writes from now on")
-@click.option("-n", "--tail", default="all", metavar="N|all", help="Lines from the end (all)")
+@container.command(help="Fetch the logs of a container.")
+@click.option("-f", "--follow", is_flag=True, help="Follow log output")
 @click.option(
-    "--since", default="", metavar="TIME", help="Lines since a moment (2026-01-02T13:23:37Z) or a length (42m)"
+    "-n",
+    "--tail",
+    default="all",
+    metavar="N|all",
+    help="Number of lines to show from the end of the logs (default all)",
 )
-@click.option("--until", default="", metavar="TIME", help="Lines before a moment or a length of time ago; then it ends")
-@click.option("-t", "--timestamps", is_flag=True, help="Print when each line was written")
+@click.option(
+    "--since",
+    default="",
+    metavar="TIME",
+    help="Show logs since a timestamp (2026-01-02T13:23:37Z) or relative time (42m)",
+)
+@click.option("--until", default="", metavar="TIME", help="Show logs before a timestamp or relative time, then exit")
+@click.option("-t", "--timestamps", is_flag=True, help="Show timestamps")
 @details_option
 @click.argument("name", metavar="CONTAINER")
 @pass_settings
@@ -152,13 +163,15 @@ def logs(
     run(print_all())
 
 
-@container.command(help="Stop containers: their stop signal, then, after the grace period, SIGKILL.")
+@container.command(
+    help="Stop one or more running containers: send the stop signal, then SIGKILL after the grace period."
+)
 @stopping_options
 @click.argument("names", metavar="CONTAINER...", nargs=-1, required=True)
 @pass_settings
 def stop(settings: Settings, seconds: int | None, signal: str, names: Sequence[str]) -> None:
     async def stop_all() -> list[SwarmError]:
-        """All at once: the grace period of one is not to be waited for by the next."""
+        """Stop them concurrently, so that the grace periods do not add up."""
         async with connect_containers(settings) as client:
             stopped = await asyncio.gather(
                 *(client.stop(name, seconds, signal) for name in names), return_exceptions=True
@@ -174,38 +187,45 @@ def stop(settings: Settings, seconds: int | None, signal: str, names: Sequence[s
     echo_each_failure(run(stop_all()))
 
 
-@container.command(help="Send a signal to containers.")
-@click.option("-s", "--signal", default="KILL", metavar="SIGNAL", help="Its name or number (KILL)")
+@container.command(help="Kill one or more running containers, or send them another signal.")
+@click.option(
+    "-s", "--signal", default="KILL", metavar="SIGNAL", help="Signal to send, by name or number (default KILL)"
+)
 @click.argument("names", metavar="CONTAINER...", nargs=-1, required=True)
 @pass_settings
 def kill(settings: Settings, signal: str, names: Sequence[str]) -> None:
     _echo_each(settings, names, lambda client, name: client.kill(name, signal))
 
 
-@container.command(help="Let every process of containers stand still.")
+@container.command(help="Pause all processes within one or more containers.")
 @click.argument("names", metavar="CONTAINER...", nargs=-1, required=True)
 @pass_settings
 def pause(settings: Settings, names: Sequence[str]) -> None:
     _echo_each(settings, names, lambda client, name: client.pause(name))
 
 
-@container.command(help="Let paused containers go on.")
+@container.command(help="Unpause all processes within one or more containers.")
 @click.argument("names", metavar="CONTAINER...", nargs=-1, required=True)
 @pass_settings
 def unpause(settings: Settings, names: Sequence[str]) -> None:
     _echo_each(settings, names, lambda client, name: client.unpause(name))
 
 
-@container.command("rm", help="Remove containers.")
-@click.option("-f", "--force", is_flag=True, help="Kill those that run")
-@click.option("-v", "--volumes", is_flag=True, help="And their volumes without a name; those of tasks always go")
+@container.command("rm", help="Remove one or more containers.")
+@click.option("-f", "--force", is_flag=True, help="Force the removal of a running container (uses SIGKILL)")
+@click.option(
+    "-v",
+    "--volumes",
+    is_flag=True,
+    help="Remove anonymous volumes associated with the container (always done for tasks)",
+)
 @click.argument("names", metavar="CONTAINER...", nargs=-1, required=True)
 @pass_settings
 def remove(settings: Settings, force: bool, volumes: bool, names: Sequence[str]) -> None:
     _echo_each(settings, names, lambda client, name: client.remove(name, force=force, with_volumes=volumes))
 
 
-@container.command(help="Wait until containers have stopped, and print their exit codes.")
+@container.command(help="Block until one or more containers stop, then print their exit codes.")
 @click.argument("names", metavar="CONTAINER...", nargs=-1, required=True)
 @pass_settings
 def wait(settings: Settings, names: Sequence[str]) -> None:
@@ -228,6 +248,6 @@ def _echo_each(
 async def _each(
     settings: Settings, names: Sequence[str], act: Callable[[ContainersClient, str], Awaitable[None]]
 ) -> list[SwarmError]:
-    """Do it with each in turn; return what failed."""
+    """Run `act` for each container in order; return the failures."""
     async with connect_containers(settings) as client:
         return await failures_of(names, partial(act, client))

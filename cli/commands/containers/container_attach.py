@@ -1,4 +1,4 @@
-"""`pyswarm container attach`: our standard streams for those of a running container."""
+"""`pyswarm container attach`: connect the local standard streams to a running container."""
 
 import signal
 import sys
@@ -21,18 +21,30 @@ PROXIED = (
     signal.SIGHUP, signal.SIGINT, signal.SIGQUIT, signal.SIGTERM, signal.SIGUSR1, signal.SIGUSR2,
     signal.SIGCONT, signal.SIGTSTP,
 )  # fmt: skip
-"""Signals that are the container's rather than ours while we are attached."""
+"""Signals that are forwarded to the container while attached."""
 
 
 @click.command(
     cls=Command,
-    help="See what a running container says from now on, and write to its standard input if it is open. The exit "
-    "status is the container's; 0 after the detach keys.",
+    help=(
+        "Attach local standard input, output, and error streams to a running container. Exits with the "
+        "container's status, or with 0 after the detach keys."
+    ),
 )
-@click.option("--detach-keys", default=DEFAULT_KEYS, metavar="KEYS", help=f"Keys that let go of it ({DEFAULT_KEYS})")
-@click.option("--no-stdin", is_flag=True, help="Do not hand standard input on")
 @click.option(
-    "--sig-proxy", type=bool, is_flag=False, flag_value=True, default=True, help="Hand signals on to it (true)"
+    "--detach-keys",
+    default=DEFAULT_KEYS,
+    metavar="KEYS",
+    help=f"Key sequence for detaching from the container (default {DEFAULT_KEYS})",
+)
+@click.option("--no-stdin", is_flag=True, help="Do not attach STDIN")
+@click.option(
+    "--sig-proxy",
+    type=bool,
+    is_flag=False,
+    flag_value=True,
+    default=True,
+    help="Proxy received signals to the process (default true)",
 )
 @click.argument("name", metavar="CONTAINER")
 @pass_settings
@@ -64,7 +76,7 @@ def attach(settings: Settings, detach_keys: str, no_stdin: bool, sig_proxy: bool
 
 
 async def _look_up(settings: Settings, name: str) -> tuple[str, bool, bool]:
-    """Return a container's id, whether it has a terminal, and whether it had not started when we came."""
+    """Return the container's id, whether it has a TTY, and whether we had to wait for it to start."""
     async with connect_containers(settings) as client:
         found = await find_when_started(settings, client, name)
         return found.id, await client.has_terminal(found.id), found.was_awaited

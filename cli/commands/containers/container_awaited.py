@@ -1,4 +1,4 @@
-"""Find a container that may still be to come: its task is on this node, which pulls its image or starts it."""
+"""Find a container, waiting for it if its task is on this node but is still pulling its image or starting."""
 
 import asyncio
 from collections.abc import Mapping
@@ -17,9 +17,9 @@ from pyswarm.proto.container_lookup import TaskNotHere
 from pyswarm.proto.errors import FailedPrecondition, NotFound, SwarmError, Unavailable
 
 WAITING_SECONDS_MAX = 600.0
-"""A large image over a slow line."""
+"""Allows for a large image on a slow link."""
 LOOK_SECONDS = 0.2
-"""The agent has no socket on which it could tell that a task has failed: its journal is read again."""
+"""The agent has no socket on which to report a failed task, so its journal is polled."""
 
 
 class Found(NamedTuple):
@@ -29,10 +29,10 @@ class Found(NamedTuple):
 
 
 async def find_when_started(settings: Settings, client: ContainersClient, name: str) -> Found:
-    """Return a container; that of a task which is still to start, once it has.
+    """Return a container, waiting for it to start if it belongs to a pending task.
 
-    Raises NotFound at once for a name that is nobody's, FailedPrecondition when the task ends without having started,
-    Unavailable when it takes too long.
+    Raises NotFound immediately for an unknown name, FailedPrecondition if the task ends without starting, and
+    Unavailable on timeout.
     """
     try:
         container = await client.get(name)
@@ -61,7 +61,7 @@ async def _until_started(settings: Settings, client: ContainersClient, first: Ac
     loop = asyncio.get_running_loop()
     deadline, task_id, has_said = loop.time() + WAITING_SECONDS_MAX, first.task.id, False
     accepted: AcceptedTask | None = first
-    # The journal is read before the runtime is asked: a task that ran in between has a container that shows it.
+    # Read the journal before querying the runtime: a task that ran in between then shows up as a container.
     while not await client.has_started(task_id):
         if accepted is None or not accepted.is_coming:
             raise _never(first.name, accepted)
@@ -86,4 +86,4 @@ def _never(name: str, accepted: AcceptedTask | None) -> SwarmError:
 
 
 def _ask_why(task_id: str) -> str:
-    return f"On a manager, `pyswarm why {task_id}` says more."
+    return f"For details, run `pyswarm why {task_id}` on a manager."

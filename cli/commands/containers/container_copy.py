@@ -1,7 +1,7 @@
-"""`pyswarm container cp`: files of a container to this node, and files of this node into one, whether or not it runs.
+"""`pyswarm container cp`: copy files between this node and a container, running or not.
 
-What goes where is decided here, by Docker's rules: whether the target is a directory, a file or missing, and whether
-the source ends with `/.`. The container's files are read and written by the runtime.
+This module applies Docker's rules for the destination: whether the target is a directory, a file or missing, and
+whether the source ends with `/.`. The runtime reads and writes the container's files.
 """
 
 import os
@@ -29,11 +29,14 @@ _LINKS_MAX = 40
 @click.command(
     "cp",
     cls=Command,
-    help="Copy files between a container and this node, where - is an archive on the standard streams.",
+    help=(
+        "Copy files/folders between a container and the local filesystem. Use - to read or write a tar archive "
+        "on the standard streams."
+    ),
 )
-@click.option("-a", "--archive", is_flag=True, help="Keep who owns the files also on this node")
-@click.option("-L", "--follow-link", is_flag=True, help="If the source is a link, copy what it names")
-@click.option("-q", "--quiet", is_flag=True, expose_value=False, help="As without: nothing is printed")
+@click.option("-a", "--archive", is_flag=True, help="Archive mode: preserve uid/gid when copying to this node, too")
+@click.option("-L", "--follow-link", is_flag=True, help="Always follow a symbolic link in the source path")
+@click.option("-q", "--quiet", is_flag=True, expose_value=False, help="No effect: nothing is printed anyway")
 @click.argument("source", metavar="[CONTAINER:]SOURCE")
 @click.argument("target", metavar="[CONTAINER:]TARGET")
 @pass_settings
@@ -56,7 +59,9 @@ def copy(settings: Settings, archive: bool, follow_link: bool, source: str, targ
 
 
 def _parts(text: str) -> tuple[str, str]:
-    """Return (container, path), the container "" for a path of this node. One with a colon begins with `/` or `.`."""
+    """Return (container, path); the container is "" for a local path. A local path with a colon starts with
+    `/` or `.`.
+    """
     container, colon, path = text.partition(":")
     is_local = not colon or text.startswith(("/", "."))
     return ("", text) if is_local else (container, f"/{path.lstrip('/')}")
@@ -68,7 +73,7 @@ class _Container:
         self._id = container_id
 
     async def fetch(self, source: str, target: str, *, follow: bool, keeps_owners: bool) -> None:
-        """Copy out of the container: into a directory that is there, or else under the name of the target."""
+        """Copy out of the container: into the target if it is a directory, or else to the target's name."""
         archive = self._client.read_files(self._id, source, follow=follow)
         if target == "-":
             async for piece in archive:
@@ -91,8 +96,10 @@ class _Container:
             (Path(fresh) / name).replace(place)
 
     async def send(self, source: str, target: str, *, follow: bool) -> None:
-        """Copy into the container: into a directory that is there, or else under the name of the target. Files belong
-        to the same numbers there, as Docker has it, whatever its manual says."""
+        """Copy into the container: into the target if it is a directory, or else to the target's name.
+
+        Files keep their numeric uid and gid. Docker does the same, contrary to its manual.
+        """
         if source == "-":
             await self._client.write_files(self._id, target, sys.stdin.buffer)
             return
@@ -113,20 +120,22 @@ class _Container:
             await self._client.write_files(self._id, folder, packed)
 
     async def _end_of_links(self, path: str) -> tuple[str, int | None]:
-        """Return where a path leads, and the mode of what is there, if anything is: links are written through."""
+        """Follow symbolic links; return the final path and its mode, or None if it does not exist."""
         for _ in range(_LINKS_MAX):
             found = await self._client.stat_file(self._id, path, follow=False)
             if found is None or not found.link:
                 return path, None if found is None else found.mode
             path = posixpath.join(posixpath.dirname(path.rstrip("/")), found.link)
-        raise InvalidArgument(f"too many links from {path} on", remedy="Name the file itself.")
+        raise InvalidArgument(f"too many levels of symbolic links at {path}", remedy="Name the file itself.")
 
     def _missing(self, path: str) -> NotFound:
-        return NotFound(f"could not find the file {path} in container {self._id}", remedy="Look at what is there.")
+        return NotFound(
+            f"could not find the file {path} in container {self._id}", remedy="Check the path in the container."
+        )
 
 
 def _check_place(target: str, *, exists: bool, has_parent: bool, source_is_directory: bool) -> None:
-    """Refuse a target that is no directory and cannot be made, or replaced, by the source."""
+    """Reject a target that is not a directory and that the source cannot create or replace."""
     if exists and source_is_directory:
         raise InvalidArgument(f"cannot copy a directory to the file {target}", remedy="Name a directory.")
     if exists and target.endswith("/"):
@@ -137,13 +146,13 @@ def _check_place(target: str, *, exists: bool, has_parent: bool, source_is_direc
 
 
 async def _unpack(archive: AsyncIterator[bytes], source: str, folder: Path, *, keeps_owners: bool) -> None:
-    # GNU tar makes links last, so that an archive cannot write through one of its own.
+    # GNU tar creates links last, so an archive cannot write through a link that it contains.
     owners = "--same-owner" if keeps_owners else "--no-same-owner"
     command = ("tar", "-xf", "-", "-C", str(folder), "--numeric-owner", owners)
     with subprocess.Popen(command, stdin=subprocess.PIPE) as unpacking:  # noqa: ASYNC220 - nothing else waits
         assert unpacking.stdin is not None, "it was asked for"
-        with suppress(BrokenPipeError), unpacking.stdin as incoming:  # it says itself why it wants no more
+        with suppress(BrokenPipeError), unpacking.stdin as incoming:  # tar prints its own error if it stops reading
             async for piece in archive:
                 incoming.write(piece)
     if unpacking.returncode:
-        raise FailedPrecondition(f"cannot write all of {source} to {folder}", remedy="What tar says above is why.")
+        raise FailedPrecondition(f"cannot write all of {source} to {folder}", remedy="See tar's error above.")

@@ -1,4 +1,4 @@
-"""`pyswarm container events`: what happens to the containers of this node."""
+"""`pyswarm container events`: stream the events of this node's containers."""
 
 from collections.abc import Sequence
 from functools import partial
@@ -23,10 +23,12 @@ _FILTERS = ("event", "container", "image", "label")
 
 @click.command(
     cls=Command,
-    help="Tell what happens to the containers of this node, until interrupted: create, start, oom, die, kill, stop, "
-    "pause, unpause, update, destroy, exec_start, exec_die, attach, detach, health_status. With --since also what has "
-    "happened, as far as the runtime remembers: the last 1,024 since it was started. `pyswarm events` tells of the "
-    "cluster.",
+    help=(
+        "Get real time events of this node's containers, until interrupted: create, start, oom, die, kill, "
+        "stop, pause, unpause, update, destroy, exec_start, exec_die, attach, detach, health_status. --since "
+        "also shows past events: the runtime keeps the last 1,024 since it started. For cluster events, use "
+        "`pyswarm events`."
+    ),
 )
 @event_bounds_options
 @filter_option

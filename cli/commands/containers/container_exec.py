@@ -1,4 +1,4 @@
-"""`pyswarm container exec`: another program in a running container."""
+"""`pyswarm container exec`: execute a command in a running container."""
 
 import os
 import sys
@@ -24,18 +24,33 @@ from pyswarm.proto.v1 import runtime_pb2 as pb
 @click.command(
     "exec",
     cls=Command,
-    help="Execute a program in a running container. The exit status is the program's; 126 or 127 if there is none.",
+    help=(
+        "Execute a command in a running container. Exits with the command's status, or with 126 or 127 if it "
+        "cannot be executed."
+    ),
     context_settings={"allow_interspersed_args": False},
 )
-@click.option("-d", "--detach", is_flag=True, help="Leave it running in the background")
-@click.option("-i", "--interactive", is_flag=True, help="Hand standard input on")
-@click.option("-t", "--tty", is_flag=True, help="Give it a terminal")
-@click.option("-e", "--env", "env", multiple=True, metavar="NAME=VALUE", help="Set a variable, or hand ours on")
-@click.option("--env-file", "env_files", multiple=True, metavar="FILE", help="Set the variables that a file has")
-@click.option("--privileged", is_flag=True, help="Give it all capabilities")
-@click.option("-u", "--user", default="", metavar="USER[:GROUP]", help="Run it as this user")
-@click.option("-w", "--workdir", default="", metavar="DIR", help="Run it in this directory")
-@click.option("--detach-keys", default=DEFAULT_KEYS, metavar="KEYS", help=f"Keys that let go of it ({DEFAULT_KEYS})")
+@click.option("-d", "--detach", is_flag=True, help="Detached mode: run the command in the background")
+@click.option("-i", "--interactive", is_flag=True, help="Keep STDIN open")
+@click.option("-t", "--tty", is_flag=True, help="Allocate a pseudo-TTY")
+@click.option(
+    "-e",
+    "--env",
+    "env",
+    multiple=True,
+    metavar="NAME=VALUE",
+    help="Set environment variables; NAME alone passes the local value",
+)
+@click.option("--env-file", "env_files", multiple=True, metavar="FILE", help="Read in a file of environment variables")
+@click.option("--privileged", is_flag=True, help="Give all capabilities to the command")
+@click.option("-u", "--user", default="", metavar="USER[:GROUP]", help="Username or UID, and optionally a group")
+@click.option("-w", "--workdir", default="", metavar="DIR", help="Working directory inside the container")
+@click.option(
+    "--detach-keys",
+    default=DEFAULT_KEYS,
+    metavar="KEYS",
+    help=f"Key sequence for detaching from the container (default {DEFAULT_KEYS})",
+)
 @click.argument("name", metavar="CONTAINER")
 @click.argument("command", metavar="COMMAND [ARG...]", nargs=-1, required=True, type=click.UNPROCESSED)
 @pass_settings
@@ -73,7 +88,7 @@ def execute(
         detach=detach,
         size=pb.TerminalSize(rows=rows, columns=columns),
     )
-    # Before the terminal is raw: whoever has to wait reads why, and can end it with Ctrl-C.
+    # Look it up before entering raw mode, so that a waiting user can read the notice and press Ctrl-C.
     config.container = run(_look_up(settings, name))
     with raw_terminal() if tty and config.stdin else nullcontext():
         return run(_execute(settings, config, DetachKeys(keys) if tty else None))

@@ -1,4 +1,4 @@
-"""`pyswarm restart`, `rename`, `port` and `container update`: change a container, and ask for its ports."""
+"""`pyswarm restart`, `rename`, `port` and `container update`: change a container, or list its ports."""
 
 from collections.abc import Sequence
 from typing import Any, Final
@@ -21,10 +21,10 @@ from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, NotFound
 from pyswarm.proto.model.resources import PIDS_MAX, Resources
 
 _OF_TASKS: Final = {"NanoCpus", "Memory", "PidsLimit"}
-"""What is changed of a task's container by itself. The rest is its service's to say."""
+"""What can be updated directly on a task's container. Its service controls the rest."""
 
 
-@click.command(cls=Command, help="Stop containers and start them again.")
+@click.command(cls=Command, help="Restart one or more containers.")
 @stopping_options
 @click.argument("names", metavar="CONTAINER...", nargs=-1, required=True)
 @pass_settings
@@ -38,7 +38,7 @@ def restart(settings: Settings, seconds: int | None, signal: str, names: Sequenc
     echo_each_failure(run(failures_of(names, restart_and_tell)))
 
 
-@click.command(cls=Command, help="Give a container another name.")
+@click.command(cls=Command, help="Rename a container.")
 @click.argument("name", metavar="CONTAINER")
 @click.argument("new_name", metavar="NEW_NAME")
 @pass_settings
@@ -51,7 +51,7 @@ def rename(settings: Settings, name: str, new_name: str) -> None:
     run(rename_it())
 
 
-@click.command(cls=Command, help="Show which ports of this node lead to a container.")
+@click.command(cls=Command, help="List port mappings or a specific mapping for the container.")
 @click.argument("name", metavar="CONTAINER")
 @click.argument("wanted", metavar="[PORT[/PROTOCOL]]", default="")
 @pass_settings
@@ -76,7 +76,11 @@ def port(settings: Settings, name: str, wanted: str) -> None:
 
 
 @click.command(
-    cls=Command, help="Change the limits of containers, also while they run. For a task's, 0 takes one away."
+    cls=Command,
+    help=(
+        "Update the resource limits of one or more containers, running or not. For a task's container, 0 "
+        "removes a limit."
+    ),
 )
 @with_options(LIMITS)
 @click.argument("names", metavar="CONTAINER...", nargs=-1, required=True)
@@ -86,7 +90,7 @@ def update(settings: Settings, /, names: Sequence[str], **flags: Any) -> None:
     if not body:
         raise InvalidArgument("there is nothing to change", remedy="Give --cpus, --memory or --pids-limit.")
     if not -1 <= body.get("PidsLimit", 0) <= PIDS_MAX:
-        raise click.BadParameter(f"it is from -1 to {PIDS_MAX}", param_hint="--pids-limit")
+        raise click.BadParameter(f"must be between -1 and {PIDS_MAX}", param_hint="--pids-limit")
     asked = Members(body)
 
     async def update_and_tell(name: str) -> None:
@@ -112,7 +116,7 @@ def update(settings: Settings, /, names: Sequence[str], **flags: Any) -> None:
 
 
 async def standalone_id(settings: Settings, name: str, instead: str) -> str:
-    """Return the id of a standalone container. Raises FailedPrecondition for a task's: `instead` says what to use."""
+    """Return the id of a standalone container. Raises FailedPrecondition for a task's, suggesting `instead`."""
     async with connect_containers(settings) as client:
         found = await client.get(name)
     if not found.config.restartable:

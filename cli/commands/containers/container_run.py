@@ -1,4 +1,4 @@
-"""`pyswarm run`, `create` and `start`: make a container of one's own, and be attached to it from its first word on."""
+"""`pyswarm run`, `create` and `start`: create a standalone container, and attach before it starts."""
 
 import os
 import sys
@@ -37,7 +37,10 @@ Flags = Mapping[str, Any]
 
 _OWN_WORDS_FIRST: Final = {"allow_interspersed_args": False, "help_option_names": ["--help"]}
 _detach_keys_option = click.option(
-    "--detach-keys", default=DEFAULT_KEYS, metavar="KEYS", help=f"Keys that let go of it ({DEFAULT_KEYS})"
+    "--detach-keys",
+    default=DEFAULT_KEYS,
+    metavar="KEYS",
+    help=f"Key sequence for detaching from the container (default {DEFAULT_KEYS})",
 )
 
 
@@ -49,13 +52,15 @@ def _image_and_command(command: Callable[..., Any]) -> Callable[..., Any]:
 @click.command(
     "run",
     cls=Command,
-    help="Make a container on this node and start it; no cluster is needed. The exit status is its own; 125 if it "
-    "could not be made, 126 or 127 if its program could not be executed.",
+    help=(
+        "Create and run a new container on this node; no cluster is needed. Exits with the container's status, "
+        "with 125 if it could not be created, or with 126 or 127 if its command could not be executed."
+    ),
     context_settings=_OWN_WORDS_FIRST,
 )
-@click.option("-d", "--detach", is_flag=True, help="Leave it running in the background, and print its id")
+@click.option("-d", "--detach", is_flag=True, help="Run the container in the background and print its ID")
 @_detach_keys_option
-@click.option("--sig-proxy/--no-sig-proxy", default=True, help="Hand signals on to it, as is the default")
+@click.option("--sig-proxy/--no-sig-proxy", default=True, help="Proxy received signals to the process (default true)")
 @with_options(CREATION, REFUSED)
 @_image_and_command
 @pass_settings
@@ -73,7 +78,9 @@ def run_container(settings: Settings, /, image: str, command: Sequence[str], **f
         return _start_attached(settings, container_id, streams, keys=keys, sig_proxy=flags["sig_proxy"])
 
 
-@click.command(cls=Command, help="Make a container on this node, and print its id.", context_settings=_OWN_WORDS_FIRST)
+@click.command(
+    cls=Command, help="Create a new container on this node and print its ID.", context_settings=_OWN_WORDS_FIRST
+)
 @with_options(CREATION, REFUSED)
 @_image_and_command
 @pass_settings
@@ -81,9 +88,11 @@ def create(settings: Settings, /, image: str, command: Sequence[str], **flags: A
     click.echo(run(_create(settings, _spec_of(flags, image, command), flags)))
 
 
-@click.command(cls=Command, help="Start containers that were made or have ended. They keep their files and their log.")
-@click.option("-a", "--attach", is_flag=True, help="Print what it says, hand signals on, and end with its exit status")
-@click.option("-i", "--interactive", is_flag=True, help="The same, and hand standard input on")
+@click.command(cls=Command, help="Start one or more created or stopped containers. They keep their files and logs.")
+@click.option(
+    "-a", "--attach", is_flag=True, help="Attach STDOUT/STDERR, forward signals, and exit with the container's status"
+)
+@click.option("-i", "--interactive", is_flag=True, help="Like --attach, and also attach the container's STDIN")
 @_detach_keys_option
 @click.argument("names", metavar="CONTAINER...", nargs=-1, required=True)
 @pass_settings
@@ -112,7 +121,7 @@ def _spec_of(flags: Flags, image: str, command: Sequence[str]) -> OwnSpec:
 
 @contextmanager
 def _failing_as_docker() -> Iterator[None]:
-    """Scripts tell a container that could not run from one that failed by the exit status."""
+    """Exit with Docker's statuses, by which scripts distinguish a container that could not run from one that failed."""
     try:
         yield
     except (SwarmError, OSError) as error:
@@ -122,7 +131,7 @@ def _failing_as_docker() -> Iterator[None]:
         raise click.exceptions.Exit(status) from error
 
 
-# -- making it
+# -- create
 
 
 async def _create(settings: Settings, spec: OwnSpec, flags: Flags) -> str:
@@ -156,7 +165,7 @@ async def _pull(runtime: RuntimeClient, image: str, flags: Flags) -> None:
 
 @contextmanager
 def _id_file(name: str | None) -> Iterator[Callable[[str], object]]:
-    """Make the file before the container, so that no container is left whose id could not be written."""
+    """Create the file before the container, so that no container is left behind whose id could not be written."""
     if not name:
         yield lambda _: None
         return
@@ -174,7 +183,7 @@ def _id_file(name: str | None) -> Iterator[Callable[[str], object]]:
             raise
 
 
-# -- starting it
+# -- start
 
 
 async def _id_to_start(settings: Settings, name: str) -> str:
@@ -222,7 +231,7 @@ def _start_attached(settings: Settings, name: str, streams: Collection[str], *, 
 async def _from_its_start(
     own: OwnClient, container: local_pb2.OwnContainer, outputs: AsyncIterator[pb.ExecOutput], streams: Collection[str]
 ) -> AsyncIterator[pb.ExecOutput]:
-    """Start it once we are attached. Its end is told when the worker is done with it: its name and ports are free."""
+    """Start the container once attached. Yield its exit only after the worker has released its name and ports."""
     await anext(outputs)
     until_done = await own.watch_for(container.id, "removed" if container.spec.auto_remove else "next-exit")
     await own.start(container.id)

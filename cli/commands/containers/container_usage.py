@@ -1,4 +1,4 @@
-"""`pyswarm container stats` and `top`: what containers on this node use, and which processes they have."""
+"""`pyswarm container stats` and `top`: resource usage and processes of this node's containers."""
 
 import asyncio
 import contextlib
@@ -30,10 +30,17 @@ _INTERVAL_SECONDS = 1.0
 _CLEAR = "\x1b[H\x1b[2J"
 
 
-@click.command(cls=Command, help="Show what containers use: those that run, or those named. Goes on until Ctrl-C.")
-@click.option("-a", "--all", "show_all", is_flag=True, help="Those that do not run, too")
-@click.option("--no-stream", is_flag=True, help="Show it once, over one second")
-@click.option("--pressure", is_flag=True, help="How much of the last 10 seconds some / all processes waited (PSI), too")
+@click.command(
+    cls=Command,
+    help="Display a live stream of resource usage statistics for the running or the named containers, until Ctrl-C.",
+)
+@click.option("-a", "--all", "show_all", is_flag=True, help="Show all containers (default shows just running)")
+@click.option("--no-stream", is_flag=True, help="Disable streaming: print one sample, measured over one second")
+@click.option(
+    "--pressure",
+    is_flag=True,
+    help="Also show the share of the last 10 seconds in which some / all processes stalled (PSI)",
+)
 @format_option
 @no_trunc_option
 @click.argument("names", metavar="[CONTAINER...]", nargs=-1)
@@ -47,7 +54,7 @@ def stats(
     no_trunc: bool,
     names: Sequence[str],
 ) -> None:
-    # A format of one's own may show it, too.
+    # A custom format may use the pressure fields, too.
     with_pressure = pressure or format_ not in ("", "table")
     columns = (*STATS_COLUMNS, *(PRESSURE_COLUMNS if pressure else ()))
 
@@ -62,7 +69,7 @@ def stats(
         async with connect_containers(settings) as client:
             before = await _read(client, names, show_all=show_all, pressure=False)
             while True:
-                # A rate is what happened between two moments: there is nothing to wait for but the second one.
+                # A rate needs two samples, so sleep between them.
                 await asyncio.sleep(_INTERVAL_SECONDS)
                 after = await _read(client, names, show_all=show_all, pressure=with_pressure)
                 show(before, after, {container.id: container.name for container in await client.containers()})
@@ -85,7 +92,7 @@ async def _read(
 
 
 @click.command(
-    cls=Command, help="Show the processes of a running container.", context_settings={"ignore_unknown_options": True}
+    cls=Command, help="Display the running processes of a container.", context_settings={"ignore_unknown_options": True}
 )
 @click.argument("name", metavar="CONTAINER")
 @click.argument("options", metavar="", nargs=-1)

@@ -1,4 +1,4 @@
-"""A conversation with a process in a container: input, output, sizes of the terminal, signals, detach keys."""
+"""Stream to and from a process in a container: input, output, terminal resizes, signals and detach keys."""
 
 import asyncio
 import sys
@@ -29,13 +29,13 @@ async def converse(
     keys: DetachKeys | None,
     signals: Sequence[int] = (),
 ) -> int:
-    """Say `first`, then what is typed; print what is answered. Return the exit code, 0 when detached.
+    """Send `first`, then standard input, and print the output. Return the exit code, or 0 after detaching.
 
-    `signals` that we get are handed on.
+    The `signals` that this process receives are forwarded.
     """
     inputs: asyncio.Queue[pb.ExecInput] = asyncio.Queue(_MOST_PIECES)
     await inputs.put(first)
-    # Raised after the group has ended: it would wrap what it lets through.
+    # Raised only after the task group has ended, which would wrap it in an ExceptionGroup.
     code, failure = 0, None
     try:
         async with asyncio.TaskGroup() as tasks:
@@ -56,7 +56,7 @@ async def converse(
 
 
 async def _hear(call: Call, inputs: asyncio.Queue[pb.ExecInput]) -> int:
-    """Print what the program says and return its exit code."""
+    """Print the process's output and return its exit code."""
 
     async def say_all() -> AsyncIterator[pb.ExecInput]:
         while True:

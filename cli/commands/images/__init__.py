@@ -1,1 +1,1 @@
-"""The commands that make, fetch, hand on and remove images."""
+"""Commands that build, pull, push, save, load and remove images."""

@@ -1,4 +1,6 @@
-"""`pyswarm build`: its options. `building.py` carries them out, and is not imported for those who only list images."""
+"""Options of `pyswarm build`. `building.py` runs the build; it is imported lazily, so that other commands
+start fast.
+"""
 
 from typing import Any
 
@@ -27,40 +29,67 @@ def _passed_over(_: click.Context, option: click.Parameter, value: tuple[str, ..
 
 @click.command(
     cls=Command,
-    help="Build an image from a Dockerfile. The context is a directory, a git repository, the address of a tar, "
-    "or - for a tar or a Dockerfile on standard input.",
+    help=(
+        "Build an image from a Dockerfile. The context is a directory, a git repository, the URL of a tar "
+        "archive, or - for a tar archive or a Dockerfile on standard input."
+    ),
 )
-@_several("--add-host", "hosts", metavar="NAME=ADDRESS", help="A line for /etc/hosts of the steps")
+@_several("--add-host", "hosts", metavar="NAME=ADDRESS", help="Add a custom host-to-IP mapping")
 @click.option("--allow", type=click.Choice(["network.host"]), multiple=True, help="Allow RUN --network=host")
-@_several("--build-arg", "arguments", metavar="NAME[=VALUE]", help="A value for an ARG")
-@_several("--build-context", "contexts", metavar="NAME=SOURCE", help="One more context, or docker-image://IMAGE")
-@click.option("-f", "--file", default="", metavar="FILE", help="The Dockerfile; - is standard input")
-@click.option("--iidfile", default="", metavar="FILE", help="Write the image's id to a file")
-@_several("--label", "labels", metavar="NAME=VALUE", help="A label for the image")
-@click.option("-m", "--memory", default="0", metavar="SIZE", help="The most that a step may use")
-@click.option("--metadata-file", default="", metavar="FILE", help="Write id, digest and names to a file, as JSON")
-@click.option("--network", default="default", metavar="NETWORK", help="Of the steps: default, none, host or a name")
-@click.option("--no-cache", is_flag=True, help="Do every step anew")
-@_several("--no-cache-filter", "fresh_stages", metavar="STAGE", help="Do the steps of this stage anew")
-@_several("-o", "--output", "outputs", metavar="DIRECTORY|type=…", help="Files instead of an image: local, tar, docker")
-@_several("--platform", "platforms", metavar="PLATFORM", help="What the image is for, such as linux/arm64")
+@_several("--build-arg", "arguments", metavar="NAME[=VALUE]", help="Set build-time variables")
+@_several(
+    "--build-context",
+    "contexts",
+    metavar="NAME=SOURCE",
+    help="Additional build contexts: a path or docker-image://IMAGE",
+)
+@click.option("-f", "--file", default="", metavar="FILE", help="Name of the Dockerfile; - reads standard input")
+@click.option("--iidfile", default="", metavar="FILE", help="Write the image ID to a file")
+@_several("--label", "labels", metavar="NAME=VALUE", help="Set metadata for an image")
+@click.option("-m", "--memory", default="0", metavar="SIZE", help="Memory limit for each step")
+@click.option(
+    "--metadata-file", default="", metavar="FILE", help="Write the image ID, digest and names to a file, as JSON"
+)
+@click.option(
+    "--network",
+    default="default",
+    metavar="NETWORK",
+    help="Network for RUN instructions: default, none, host or a network's name",
+)
+@click.option("--no-cache", is_flag=True, help="Do not use cache when building the image")
+@_several("--no-cache-filter", "fresh_stages", metavar="STAGE", help="Do not cache the specified stages")
+@_several(
+    "-o",
+    "--output",
+    "outputs",
+    metavar="DIRECTORY|type=…",
+    help="Output destination, instead of an image: local, tar, docker",
+)
+@_several("--platform", "platforms", metavar="PLATFORM", help="Set the target platform, such as linux/arm64")
 @click.option(
     "--progress",
     type=click.Choice(["auto", "plain", "tty", "quiet"]),
     default="auto",
     envvar="BUILDKIT_PROGRESS",
-    help="How steps are shown",
+    help="Set the type of progress output",
 )
-@click.option("--pull", is_flag=True, help="Ask the registry also for base images that are here")
-@click.option("--push", is_flag=True, help="Push the image by each of its names")
-@click.option("-q", "--quiet", is_flag=True, help="Print only the image's id")
-@_several("--secret", "secrets", metavar="id=NAME,src=FILE|env=VARIABLE", help="For RUN --mount=type=secret")
-@click.option("--shm-size", default="0", metavar="SIZE", help="Of /dev/shm in the steps")
-@_several("--ssh", "agents", metavar="default|ID[=SOCKET|KEYFILE]", help="An agent or keys for RUN --mount=type=ssh")
-@_several("-t", "--tag", "tags", metavar="NAME[:TAG]", help="A name for the image")
-@click.option("--target", default="", metavar="STAGE", help="The stage to build instead of the last")
-@_several("--ulimit", "ulimits", metavar="NAME=SOFT[:HARD]", help="A limit for the steps")
-@click.option("--load", is_flag=True, help="Keep the image also with an --output of files")
+@click.option("--pull", is_flag=True, help="Always attempt to pull all referenced images")
+@click.option("--push", is_flag=True, help="Push the image under each of its tags")
+@click.option("-q", "--quiet", is_flag=True, help="Suppress the build output and print the image ID on success")
+@_several(
+    "--secret", "secrets", metavar="id=NAME,src=FILE|env=VARIABLE", help="Secret to expose to RUN --mount=type=secret"
+)
+@click.option("--shm-size", default="0", metavar="SIZE", help="Size of /dev/shm for build containers")
+@_several(
+    "--ssh",
+    "agents",
+    metavar="default|ID[=SOCKET|KEYFILE]",
+    help="SSH agent socket or keys to expose to RUN --mount=type=ssh",
+)
+@_several("-t", "--tag", "tags", metavar="NAME[:TAG]", help="Name and optionally a tag for the image")
+@click.option("--target", default="", metavar="STAGE", help="Set the target build stage (default: the last)")
+@_several("--ulimit", "ulimits", metavar="NAME=SOFT[:HARD]", help="Ulimit options")
+@click.option("--load", is_flag=True, help="Also store the image when --output exports files")
 @click.option("--rm", "--force-rm", is_flag=True, hidden=True, expose_value=False)
 @click.option("--cache-from", multiple=True, hidden=True, expose_value=False, callback=_passed_over)
 @click.option("--cache-to", multiple=True, hidden=True, expose_value=False, callback=_passed_over)

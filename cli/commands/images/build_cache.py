@@ -1,4 +1,4 @@
-"""`pyswarm builder …`: what builds have kept on this node."""
+"""`pyswarm builder …`: inspect and prune this node's build cache."""
 
 from collections.abc import Sequence
 
@@ -32,7 +32,7 @@ def builder() -> None:
 builder.add_command(build)
 
 
-@builder.command("du", help="List what the build cache holds, the last used first.")
+@builder.command("du", help="Show build cache disk usage, most recently used first.")
 @format_option
 @no_trunc_option
 @pass_settings
@@ -46,23 +46,36 @@ def disk_usage(settings: Settings, format_: str, no_trunc: bool) -> None:
         click.echo(f"Total:\t\t{size(sum(each.size_bytes for each in records))}")
 
 
-@builder.command("prune", help="Remove build cache; without --all not the steps whose layers an image has.")
-@click.option("-a", "--all", "everything", is_flag=True, help="All that no build uses now")
-@click.option("--filter", "filters", multiple=True, metavar="KEY=VALUE", help="Only: until=TIME, type=TYPE, id=ID")
-@click.option("-f", "--force", is_flag=True, help="Do not ask")
-@click.option("--keep-storage", "--reserved-space", "keep", default="0", metavar="SIZE", help="Leave so much")
+@builder.command("prune", help="Remove build cache. Without --all, steps whose layers belong to an image are kept.")
+@click.option("-a", "--all", "everything", is_flag=True, help="Remove all build cache that no running build uses")
+@click.option(
+    "--filter",
+    "filters",
+    multiple=True,
+    metavar="KEY=VALUE",
+    help="Provide filter values: until=TIME, type=TYPE, id=ID",
+)
+@click.option("-f", "--force", is_flag=True, help="Do not prompt for confirmation")
+@click.option(
+    "--keep-storage",
+    "--reserved-space",
+    "keep",
+    default="0",
+    metavar="SIZE",
+    help="Amount of disk space to keep for cache",
+)
 @pass_settings
 def prune(settings: Settings, everything: bool, filters: Sequence[str], force: bool, keep: str) -> None:
     wanted = parse_filters(filters, BUILD_CACHE_FILTERS, choices={"type": _KINDS})
     request = build_cache_request(wanted, everything=everything, keep_bytes=parse_bytes(keep), now=SYSTEM_CLOCK.now())
     if not force:
         which = "all build cache" if everything else "the build cache that no image has"
-        click.confirm(f"This removes {which}. Go on?", abort=True, err=True)
+        click.confirm(f"This will remove {which}. Continue?", abort=True, err=True)
     click.echo(f"Total reclaimed space: {size(run(prune_cache(settings, request)))}")
 
 
 async def cache_records(settings: Settings) -> Sequence[pb.BuildCacheRecord]:
-    """Every file of contexts and cache mounts is looked at, however many there are."""
+    """There is no deadline: the runtime walks every file of the contexts and cache mounts."""
     try:
         async with runtime_channel(settings) as channel:
             return (await builder_of(channel).ListBuildCache(pb.ListBuildCacheRequest())).records
@@ -71,7 +84,7 @@ async def cache_records(settings: Settings) -> Sequence[pb.BuildCacheRecord]:
 
 
 async def prune_cache(settings: Settings, request: pb.PruneBuildCacheRequest) -> int:
-    """Tell what is removed; return how many bytes that has freed."""
+    """Prune the cache, print the removed records, and return the bytes reclaimed."""
     try:
         async with runtime_channel(settings) as channel:
             removed = (await builder_of(channel).PruneBuildCache(request)).records

@@ -1,4 +1,4 @@
-"""What `pyswarm build` does: make a request of its options, show the steps, and put the result where it is wanted."""
+"""Implementation of `pyswarm build`: turn the options into a request, show progress, and write the outputs."""
 
 import asyncio
 import json
@@ -130,7 +130,7 @@ def _request(wishes: Wishes, outputs: Sequence[flags.Output]) -> pb.BuildRequest
 
 
 def _offered(wishes: Wishes, request: pb.BuildRequest) -> Offered:
-    """Return what the build may ask for, and tell the request of it."""
+    """Return the inputs that the build may request, and declare them in `request`."""
     offered = _main_context(wishes, request)
     directories = dict(offered.directories)
     for name, _, source in (text.partition("=") for text in wishes.contexts):
@@ -183,7 +183,7 @@ def _main_context(wishes: Wishes, request: pb.BuildRequest) -> Offered:
 
 
 class _Screen:
-    """Standard error. `mode` is plain, tty or quiet."""
+    """Shows build progress on standard error. `mode` is plain, tty or quiet."""
 
     def __init__(self, mode: str) -> None:
         self.mode = mode
@@ -258,12 +258,12 @@ async def _push(settings: Settings, names: Sequence[str], screen: _Screen) -> st
 
 
 def _unpack(archive: IO[bytes], folder: Path) -> None:
-    """The runtime has packed it: each name lies in a directory that came before it. They become the caller's files."""
+    """Extract the runtime's archive, in which every entry follows its parent directory. The caller owns the files."""
 
     def members(tar: tarfile.TarFile) -> Iterator[tarfile.TarInfo]:
         for entry in tar:
             path = folder / entry.name
-            # An earlier export may have left a link there, which is not to be followed.
+            # Do not follow a link that an earlier export left here.
             if path.is_symlink() or (path.exists() and not path.is_dir()):
                 path.unlink()
             entry.uid, entry.gid, entry.mode = os.getuid(), os.getgid(), entry.mode & 0o1777
@@ -273,5 +273,5 @@ def _unpack(archive: IO[bytes], folder: Path) -> None:
     archive.seek(0)
     folder.mkdir(parents=True, exist_ok=True)
     with tarfile.open(fileobj=archive, mode="r:") as tar:
-        tar.extraction_filter = lambda entry, _: entry  # links to absolute paths are what images have
+        tar.extraction_filter = lambda entry, _: entry  # images contain links to absolute paths
         tar.extractall(folder, members(tar), numeric_owner=True)

@@ -54,9 +54,9 @@ for command in (build, import_image, load, prune, push, save):
     image.add_command(command)
 
 
-@image.command("ls", help="List images; those of a name, which may have wildcards.")
-@click.option("-a", "--all", is_flag=True, expose_value=False, help="As without: no image is hidden")
-@click.option("--cluster", is_flag=True, help="Those that the cluster keeps, with their keepers")
+@image.command("ls", help="List images, optionally only those that match a name, which may have wildcards.")
+@click.option("-a", "--all", is_flag=True, expose_value=False, help="No effect: all images are always shown")
+@click.option("--cluster", is_flag=True, help="List the images stored in the cluster, and the nodes that hold them")
 @click.option("--digests", is_flag=True, help="Show digests")
 @filter_option
 @format_option
@@ -93,7 +93,7 @@ def list_images(
     echo_list(rows, columns, format_=format_, quiet=quiet)
 
 
-@image.command(help="Print what is known of images, as JSON.")
+@image.command(help="Display detailed information on one or more images.")
 @object_format_option
 @click.argument("names", metavar="IMAGE...", nargs=-1, required=True)
 @pass_settings
@@ -113,10 +113,12 @@ def inspect(settings: Settings, format_: str, names: Sequence[str]) -> None:
     echo_each_failure(failures)
 
 
-@image.command(help="Pull an image from its registry.")
-@click.option("-q", "--quiet", is_flag=True, help="Print only the image's name")
-@click.option("-a", "--all-tags", is_flag=True, help="Pull all tags of the repository")
-@click.option("--platform", default="", metavar="linux/ARCHITECTURE", help="For another processor than this node's")
+@image.command(help="Download an image from a registry.")
+@click.option("-q", "--quiet", is_flag=True, help="Only print the image's name")
+@click.option("-a", "--all-tags", is_flag=True, help="Download all tagged images in the repository")
+@click.option(
+    "--platform", default="", metavar="linux/ARCHITECTURE", help="Pull for this platform instead of this node's"
+)
 @click.argument("reference", metavar="NAME[:TAG|@DIGEST]")
 @pass_settings
 def pull(settings: Settings, quiet: bool, all_tags: bool, platform: str, reference: str) -> None:
@@ -153,8 +155,10 @@ async def _pull(runtime: RuntimeClient, reference: str, platform: str, lines: Pu
     raise Unavailable(f"the runtime ended the pull of {reference} without a result", remedy="Try again.")
 
 
-@image.command(help="Show the steps by which an image came about, the newest first.")
-@click.option("-H", "--human/--no-human", default=True, help="Print sizes and times for people, as is the default")
+@image.command(help="Show the history of an image, newest first.")
+@click.option(
+    "-H", "--human/--no-human", default=True, help="Print sizes and dates in human readable format (default true)"
+)
 @format_option
 @quiet_option
 @no_trunc_option
@@ -171,7 +175,7 @@ def history(settings: Settings, human: bool, format_: str, quiet: bool, no_trunc
     echo_list(rows, HISTORY_COLUMNS, format_=format_, quiet=quiet)
 
 
-@image.command(help="Give an image one more name. One that is another image's moves.")
+@image.command(help="Create a tag TARGET_IMAGE that refers to SOURCE_IMAGE. An existing tag is moved.")
 @click.argument("source", metavar="SOURCE_IMAGE[:TAG]")
 @click.argument("target", metavar="TARGET_IMAGE[:TAG]")
 @pass_settings
@@ -183,9 +187,11 @@ def tag(settings: Settings, source: str, target: str) -> None:
     run(tag_it())
 
 
-@image.command("rm", help="Remove images.")
-@click.option("--cluster", is_flag=True, help="Have the cluster keep them no longer; nodes' copies can be pruned then")
-@click.option("-f", "--force", is_flag=True, help="Remove every name of an image")
+@image.command("rm", help="Remove one or more images.")
+@click.option(
+    "--cluster", is_flag=True, help="Stop storing the images in the cluster; the nodes' copies can then be pruned"
+)
+@click.option("-f", "--force", is_flag=True, help="Force removal of the image, with all of its tags")
 @click.argument("names", metavar="IMAGE...", nargs=-1, required=True)
 @pass_settings
 def remove(settings: Settings, cluster: bool, force: bool, names: Sequence[str]) -> None:

@@ -1,4 +1,4 @@
-"""`image push|ls|rm --cluster`: the images that the cluster keeps itself, so that it needs no registry for them."""
+"""`image push|ls|rm --cluster`: images stored in the cluster itself, which need no registry."""
 
 import asyncio
 from collections.abc import AsyncIterator, Sequence
@@ -18,19 +18,19 @@ from pyswarm.proto.v1 import layers_pb2 as pb
 from pyswarm.proto.v1 import layers_pb2_grpc
 
 PATIENCE_SECONDS = 90.0
-"""How long keepers are waited for, and two seconds more for each megabyte: one that fails has a successor by then."""
+"""Timeout for the image holders, plus two seconds per megabyte. A failed holder has been replaced by then."""
 
 
 @asynccontextmanager
 async def image_offers(settings: Settings, client: ControlClient) -> AsyncIterator[ImageOffers]:
-    """Yield what this node can give the cluster, whichever manager is spoken to. Raises Unavailable."""
+    """Yield the images that this node can offer the cluster, through any manager. Raises Unavailable."""
     node = read_node_record(settings.paths.node_file)
     async with runtime_channel(Settings(settings.paths)) as runtime:
         yield ImageOffers(runtime=runtime, manager=client.channel, node_id=node.node_id if node is not None else "")
 
 
 async def push_to_cluster(settings: Settings, name: str, *, quiet: bool) -> None:
-    """Return once all keepers have the image. Raises Unavailable when some have not in time; they go on trying."""
+    """Wait until all image holders have the image. Raises Unavailable on timeout; the holders keep trying."""
     async with connect(settings) as client, image_offers(settings, client) as offers:
         image, told = await offers.push(name), set[str]()
         try:

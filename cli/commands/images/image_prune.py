@@ -1,4 +1,4 @@
-"""`pyswarm image prune`: make room on this node. Every update of a service leaves the image before it."""
+"""`pyswarm image prune`: free disk space on this node. Every service update leaves the previous image behind."""
 
 from collections.abc import Sequence
 
@@ -22,25 +22,29 @@ from pyswarm.proto.errors import SwarmError
 from pyswarm.proto.kept_images import read_kept_images
 
 
-@click.command(cls=Command, help="Remove images that have no name any more, or all that no container uses.")
-@click.option("-a", "--all", "everything", is_flag=True, help="Remove every image that no container uses")
-@click.option("-f", "--force", is_flag=True, help="Do not ask")
+@click.command(cls=Command, help="Remove unused images.")
+@click.option("-a", "--all", "everything", is_flag=True, help="Remove all unused images, not just dangling ones")
+@click.option("-f", "--force", is_flag=True, help="Do not prompt for confirmation")
 @click.option(
-    "--filter", "filters", multiple=True, metavar="KEY=VALUE", help="Only what matches: until=TIME, label=NAME[=VALUE]"
+    "--filter",
+    "filters",
+    multiple=True,
+    metavar="KEY=VALUE",
+    help="Provide filter values: until=TIME, label=NAME[=VALUE]",
 )
 @pass_settings
 def prune(settings: Settings, everything: bool, force: bool, filters: Sequence[str]) -> None:
     wanted = parse_filters(filters, IMAGE_FILTERS)
     if not force:
-        which = "every image that no container uses" if everything else "every image without a name"
-        click.confirm(f"This removes {which}. Go on?", abort=True, err=True)
+        which = "all unused images" if everything else "all dangling images"
+        click.confirm(f"This will remove {which}. Continue?", abort=True, err=True)
     freed, failures = run(remove_images(settings, wanted, everything=everything))
     click.echo(f"Total reclaimed space: {size(freed)}")
     echo_each_failure(failures)
 
 
 async def remove_images(settings: Settings, filters: Filters, *, everything: bool) -> tuple[int, list[SwarmError]]:
-    """Remove the images that match; return how large those are that are gone, and what failed."""
+    """Remove the matching images; return the size of the deleted ones, and the failures."""
     freed, lines = 0, ["Deleted Images:"]
     failures: list[SwarmError] = []
     async with connect_containers(settings) as containers, connect_runtime(settings) as runtime:
@@ -49,7 +53,8 @@ async def remove_images(settings: Settings, filters: Filters, *, everything: boo
         filters = filters.adding("dangling", "false" if everything else "true")
         for image in select_images(images, filters, used_ids=used, kept=kept, now=SYSTEM_CLOCK.now()):
             try:
-                # An id with several names is removed by force only. With one, a container made meanwhile keeps it.
+                # An id with several names needs force. With one name, a container created meanwhile still protects the
+                # image.
                 untagged, deleted = await runtime.remove(image.id, force=len(image.references) > 1)
             except SwarmError as error:
                 failures.append(error)

@@ -1,4 +1,4 @@
-"""`image push`, `image save`, `image load`: images on their way to others and back."""
+"""`image push`, `image save` and `image load`: transfer images to registries and archives."""
 
 import sys
 from collections.abc import Sequence
@@ -19,18 +19,24 @@ from pyswarm.proto.codec.image_reference import parse_reference
 from pyswarm.proto.errors import InvalidArgument
 
 
-@click.command(cls=Command, help="Push an image to the registry that its name says, or to the cluster.")
-@click.option("--cluster", is_flag=True, help="To no registry: three nodes keep it, and the others fetch it from them")
+@click.command(cls=Command, help="Upload an image to a registry, or to the cluster.")
+@click.option(
+    "--cluster",
+    is_flag=True,
+    help="Store the image in the cluster: three nodes hold it, and the others pull it from them",
+)
 @click.option("-a", "--all-tags", is_flag=True, help="Push all tags of the repository")
-@click.option("-q", "--quiet", is_flag=True, help="Print only the image's name")
+@click.option("-q", "--quiet", is_flag=True, help="Only print the image's name")
 @click.option(
     "--compression",
     type=click.Choice(["gzip", "zstd"]),
     default="gzip",
     show_default=True,
-    help="For layers that the registry lacks and nobody has compressed yet. Old clients cannot read zstd",
+    help=(
+        "Compression for layers that the registry lacks and that are not compressed yet. Old clients cannot read zstd"
+    ),
 )
-@refused_option("--platform", remedy="A node has the images of its own processor.")
+@refused_option("--platform", remedy="A node stores images for its own platform.")
 @click.argument("reference", metavar="NAME[:TAG]")
 @pass_settings
 def push(settings: Settings, cluster: bool, all_tags: bool, quiet: bool, compression: str, reference: str) -> None:
@@ -55,7 +61,9 @@ def push(settings: Settings, cluster: bool, all_tags: bool, quiet: bool, compres
                 if step.digest and not quiet:
                     click.echo(f"{step.tag}: digest: {step.digest} size: {step.size_bytes}")
                 if step.digest != step.former_digest:
-                    click.echo(f"Its layers were packed anew: before, the image was {step.former_digest}", err=True)
+                    click.echo(
+                        f"The layers were recompressed; the image's previous digest was {step.former_digest}", err=True
+                    )
 
     if not quiet:
         if not all_tags and not has_tag:
@@ -66,9 +74,11 @@ def push(settings: Settings, cluster: bool, all_tags: bool, quiet: bool, compres
         click.echo(name.name if all_tags else str(name))
 
 
-@click.command(cls=Command, help="Load images from an archive (an OCI layout, or what `docker save` writes).")
-@click.option("-i", "--input", "file", metavar="FILE", help="Read from a file instead of standard input")
-@click.option("-q", "--quiet", is_flag=True, help="Print nothing")
+@click.command(
+    cls=Command, help="Load images from a tar archive or STDIN (an OCI layout, or the output of `docker save`)."
+)
+@click.option("-i", "--input", "file", metavar="FILE", help="Read from a tar archive file, instead of STDIN")
+@click.option("-q", "--quiet", is_flag=True, help="Suppress the load output")
 @pass_settings
 def load(settings: Settings, file: str | None, quiet: bool) -> None:
     async def load_from(archive: BinaryIO) -> tuple[list[StoredImage], dict[str, str]]:
@@ -96,11 +106,13 @@ def load(settings: Settings, file: str | None, quiet: bool) -> None:
 
 @click.command(
     cls=Command,
-    help="Write images to an archive, which `image load`, `docker load` and OCI tools read. "
-    "A name without a tag stands for all tags of it.",
+    help=(
+        "Save one or more images to a tar archive, which `image load`, `docker load` and OCI tools can read. A "
+        "name without a tag selects all of its tags."
+    ),
 )
-@click.option("-o", "--output", "file", metavar="FILE", help="Write to a file instead of standard output")
-@refused_option("--platform", remedy="A node has the images of its own processor.")
+@click.option("-o", "--output", "file", metavar="FILE", help="Write to a file, instead of STDOUT")
+@refused_option("--platform", remedy="A node stores images for its own platform.")
 @click.argument("names", metavar="IMAGE...", nargs=-1, required=True)
 @pass_settings
 def save(settings: Settings, file: str | None, names: Sequence[str]) -> None:
@@ -110,7 +122,9 @@ def save(settings: Settings, file: str | None, names: Sequence[str]) -> None:
                 archive.write(piece)
 
     if file is None and sys.stdout.isatty():
-        raise InvalidArgument("an archive is nothing for a terminal", remedy="Name a file: -o FILE, or redirect it.")
+        raise InvalidArgument(
+            "refusing to write an archive to a terminal", remedy="Name a file: -o FILE, or redirect it."
+        )
     if file is None:
         run(save_to(sys.stdout.buffer))
         sys.stdout.buffer.flush()

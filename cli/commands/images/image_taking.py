@@ -1,4 +1,4 @@
-"""`container diff`, `commit` and `export`, and `image import`: between containers, tars and images."""
+"""`container diff`, `commit` and `export`, and `image import`: convert between containers, tar archives and images."""
 
 import json
 import sys
@@ -23,7 +23,12 @@ from pyswarm.proto.v1 import build_pb2 as pb
 from pyswarm.proto.v1 import build_pb2_grpc, local_pb2, local_pb2_grpc, runtime_pb2
 
 _changes_option = click.option(
-    "-c", "--change", "changes", multiple=True, metavar="INSTRUCTION", help="Apply an instruction such as ENV or CMD"
+    "-c",
+    "--change",
+    "changes",
+    multiple=True,
+    metavar="INSTRUCTION",
+    help="Apply a Dockerfile instruction, such as ENV or CMD",
 )
 
 
@@ -37,7 +42,7 @@ async def _found(settings: Settings, name: str) -> runtime_pb2.Container:
 
 
 @click.command(
-    cls=Command, help="List what a container has added (A), changed (C) and deleted (D) of its image's files."
+    cls=Command, help="Inspect changes to a container's filesystem: added (A), changed (C) and deleted (D) files."
 )
 @click.argument("container")
 @pass_settings
@@ -52,13 +57,11 @@ def diff(settings: Settings, container: str) -> None:
         click.echo(f"{'CAD'[change.kind]} {escape_line(path)}")
 
 
-@click.command(cls=Command, help="Make an image of a container as it is now, without what is mounted in it.")
-@click.option("-a", "--author", default="", metavar="TEXT", help="Who has made it")
+@click.command(cls=Command, help="Create a new image from a container's changes. Mounts are not included.")
+@click.option("-a", "--author", default="", metavar="TEXT", help="Author of the image")
 @_changes_option
-@click.option("-m", "--message", default="", metavar="TEXT", help="A comment for its history")
-@click.option(
-    "-p", "--pause/--no-pause", default=True, help="Let the container stand still meanwhile; it does by default"
-)
+@click.option("-m", "--message", default="", metavar="TEXT", help="Commit message")
+@click.option("-p", "--pause/--no-pause", default=True, help="Pause the container during commit (default true)")
 @click.argument("container")
 @click.argument("name", metavar="[REPOSITORY[:TAG]]", default="")
 @pass_settings
@@ -82,8 +85,8 @@ def commit(
     click.echo(run(committed()).image_id)
 
 
-@click.command(cls=Command, help="Write all files of a container as a tar, without what is mounted in it.")
-@click.option("-o", "--output", "file", metavar="FILE", help="Write to a file instead of standard output")
+@click.command(cls=Command, help="Export a container's filesystem as a tar archive. Mounts are not included.")
+@click.option("-o", "--output", "file", metavar="FILE", help="Write to a file, instead of STDOUT")
 @click.argument("container")
 @pass_settings
 def export(settings: Settings, file: str | None, container: str) -> None:
@@ -95,15 +98,19 @@ def export(settings: Settings, file: str | None, container: str) -> None:
         archive.flush()
 
     if file is None and sys.stdout.isatty():
-        raise InvalidArgument("an archive is nothing for a terminal", remedy="Name a file: -o FILE, or redirect it.")
+        raise InvalidArgument(
+            "refusing to write an archive to a terminal", remedy="Name a file: -o FILE, or redirect it."
+        )
     with ExitStack() as opened:
         run(export_to(sys.stdout.buffer if file is None else opened.enter_context(written_whole(Path(file)))))
 
 
-@click.command("import", cls=Command, help="Make an image of one layer from a tar, which may be compressed.")
+@click.command(
+    "import", cls=Command, help="Import a tarball, which may be compressed, to create an image with one layer."
+)
 @_changes_option
-@click.option("-m", "--message", default="", metavar="TEXT", help="A comment for its history")
-@click.option("--platform", default="", metavar="PLATFORM", help="What it is for, if not for this node's")
+@click.option("-m", "--message", default="", metavar="TEXT", help="Commit message for the imported image")
+@click.option("--platform", default="", metavar="PLATFORM", help="Platform of the image (default: this node's)")
 @click.argument("source", metavar="FILE|URL|-")
 @click.argument("name", metavar="[REPOSITORY[:TAG]]", default="")
 @pass_settings

@@ -1,4 +1,4 @@
-"""`pyswarm login` and `logout`: what this node shows to registries that let not everybody pull."""
+"""`pyswarm login` and `logout`: this node's credentials for private registries."""
 
 import base64
 import json
@@ -19,10 +19,16 @@ from pyswarm.proto.codec.image_reference import DEFAULT_REGISTRY, login_key, reg
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument
 
 
-@click.command(cls=Command, help="Log this node in at a registry (docker.io); each node needs a login of its own.")
-@click.option("-u", "--username", default="", metavar="NAME", help="Who we are there; asked for if missing")
-@click.option("-p", "--password", default="", metavar="TEXT", help="Others see it while this runs: better leave it out")
-@click.option("--password-stdin", is_flag=True, help="Read the password from standard input")
+@click.command(cls=Command, help="Log in to a registry (default docker.io). Each node needs its own login.")
+@click.option("-u", "--username", default="", metavar="NAME", help="Username; prompted for if omitted")
+@click.option(
+    "-p",
+    "--password",
+    default="",
+    metavar="TEXT",
+    help="Password; visible in the process list, so prefer --password-stdin",
+)
+@click.option("--password-stdin", is_flag=True, help="Take the password from standard input")
 @click.argument("registry", metavar="[REGISTRY]", default=DEFAULT_REGISTRY)
 @pass_settings
 def login(settings: Settings, username: str, password: str, password_stdin: bool, registry: str) -> None:
@@ -50,7 +56,7 @@ async def _check(settings: Settings, registry: str, auth: str) -> None:
         await runtime.check_login(registry, auth)
 
 
-@click.command(cls=Command, help="Forget this node's login at a registry (docker.io).")
+@click.command(cls=Command, help="Log out from a registry (default docker.io).")
 @click.argument("registry", metavar="[REGISTRY]", default=DEFAULT_REGISTRY)
 @pass_settings
 def logout(settings: Settings, registry: str) -> None:
@@ -77,7 +83,7 @@ def _read(file: Path) -> dict[str, Any]:
 
 
 def _write(file: Path, logins: dict[str, Any]) -> None:
-    """Replace the file as a whole: the runtime reads it whenever it pulls. Nobody else may read it."""
+    """Replace the file atomically, since the runtime reads it on every pull. Only its owner can read it."""
     file.parent.mkdir(parents=True, exist_ok=True)
     new = file.with_name(f".{file.name}.new")
     new.unlink(missing_ok=True)

@@ -1,1 +1,1 @@
-"""The commands that make a cluster, let nodes in and out, and keep its keys and its managers' state."""
+"""Commands that create a cluster, join and leave it, and manage its keys, backups and Raft state."""

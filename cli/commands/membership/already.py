@@ -1,4 +1,4 @@
-"""`--if-needed` of `init` and `join`: whether a node is already what the command would have made of it."""
+"""`--if-needed` of `init` and `join`: check whether the node is already in the requested state."""
 
 import asyncio
 from collections.abc import Mapping
@@ -13,7 +13,7 @@ from pyswarm.cli.settings import Settings
 from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.proto.node_record import NodeRecord, read_node_record
 
-_LEAVE = 'Give what the node has, or use "pyswarm leave" and begin anew.'
+_LEAVE = 'Pass the values that the node already has, or use "pyswarm leave" and start again.'
 
 
 def is_given(option: str) -> bool:
@@ -33,7 +33,7 @@ def same_node(settings: Settings, options: Mapping[str, Any]) -> NodeRecord:
 
 
 def must_match(by_flag: Mapping[str, tuple[object, object]]) -> None:
-    """Raise FailedPrecondition unless what there is and what is wanted are the same for each flag."""
+    """Raise FailedPrecondition unless the actual and the requested value are equal for each flag."""
     for flag, (has, wanted) in by_flag.items():
         if has != wanted:
             raise FailedPrecondition(
@@ -43,7 +43,7 @@ def must_match(by_flag: Mapping[str, tuple[object, object]]) -> None:
 
 
 async def must_be_in_contact(settings: Settings, *, wait_seconds: float) -> None:
-    """Raise FailedPrecondition when something still keeps this node from its managers after so long."""
+    """Raise FailedPrecondition if this node still cannot reach its managers after `wait_seconds`."""
     now = asyncio.get_running_loop().time
     ends_at = now() + wait_seconds
     while True:

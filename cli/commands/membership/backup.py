@@ -1,4 +1,4 @@
-"""`pyswarm backup` and `pyswarm restore`: the whole cluster in one sealed file, and back."""
+"""`pyswarm backup` and `pyswarm restore`: save the cluster state to one encrypted file, and restore it."""
 
 import asyncio
 import os
@@ -26,14 +26,16 @@ from pyswarm.proto.errors import InvalidArgument
 RESTORE_TIMEOUT_SECONDS = 120.0
 
 
-@click.command(cls=Command, help="Write the cluster's state to FILE, sealed; works while the cluster runs.")
+@click.command(cls=Command, help="Back up the cluster state to an encrypted FILE. The cluster keeps running.")
 @click.option(
-    "--key-file", metavar="FILE", help="Seal with the key in this file; one that does not exist is made (mode 0600)"
+    "--key-file",
+    metavar="FILE",
+    help="Encrypt with the key in this file, which is created (mode 0600) if it does not exist",
 )
 @click.argument("file", metavar="FILE")
 @pass_settings
 def backup(settings: Settings, key_file: str | None, file: str) -> None:
-    # Whatever has this name is replaced: through a link, and never a device or the key.
+    # The file is replaced: follow symbolic links, and never replace a device or the key file.
     path = Path(file).resolve()
     if file == "-" or (path.exists() and not path.is_file()):
         raise InvalidArgument(f"{file} is not a regular file", remedy="Name the file to write.")
@@ -43,24 +45,24 @@ def backup(settings: Settings, key_file: str | None, file: str) -> None:
 
     def tell_key() -> None:
         if key_file is None:
-            click.echo(f"\n    {key}\n\nKeep this key apart from the file: without it nobody can restore the backup.\n")
+            click.echo(f"\n    {key}\n\nKeep this key apart from the file: the backup cannot be restored without it.\n")
 
     written, facts = run(_backup(settings, path, parse_key(key), tell_key))
     click.echo(f"Wrote {file}: {size(written)}, version {facts.version} of cluster {facts.cluster_id}.")
 
 
 async def _backup(settings: Settings, path: Path, key: bytes, tell_key: Callable[[], None]) -> tuple[int, BackupFacts]:
-    """Write the backup; its key is told before it takes the place of an older one, which would be lost for nothing."""
+    """Write the backup. The key is printed before an older backup is replaced, so a usable backup always exists."""
     from pyswarm.cli.client.control import connect
 
     async with connect(settings) as client:
         stream = client.backup()
         facts = await anext(stream)
-        assert isinstance(facts, BackupFacts), "the facts come first"
+        assert isinstance(facts, BackupFacts), "the metadata comes first"
         writer = await asyncio.to_thread(BackupWriter, path, key, facts)
         try:
             async for piece in stream:
-                assert isinstance(piece, bytes), "the facts come once"
+                assert isinstance(piece, bytes), "the metadata comes once"
                 await asyncio.to_thread(writer.add, piece)
             tell_key()
             return await asyncio.to_thread(writer.finish), facts
@@ -70,7 +72,7 @@ async def _backup(settings: Settings, path: Path, key: bytes, tell_key: Callable
 
 
 def _key_of(path: Path) -> str:
-    """Return the key in a file, made when there is none, and on the disk before anything is sealed with it."""
+    """Return the key in a file. A new key is created if needed, and synced to disk before it is used."""
     try:
         descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
     except FileExistsError:
@@ -89,22 +91,24 @@ def _key_of(path: Path) -> str:
 
 
 def _read_key(path: Path) -> str:
-    """Return what stands in a key file, text or not: `parse_key` says whether it is a key."""
+    """Return a key file's content without validating it; `parse_key` does that."""
     return word_in(path.read_bytes())
 
 
-@click.command(cls=Command, help="Make this machine the first manager of the cluster that is in FILE.")
-@click.option("--key-file", metavar="FILE", required=True, help="The key of the backup; `-` reads it from a prompt")
-@click.option("--advertise-addr", default="", metavar="IP|INTERFACE", help="Address that other nodes shall use")
-@click.option("--listen-addr", default="0.0.0.0", metavar="IP|INTERFACE", help="Address to listen on (0.0.0.0)")
-@click.option("--data-path-addr", default="", metavar="IP|INTERFACE", help="Address for packets between containers")
+@click.command(cls=Command, help="Restore the cluster from the backup in FILE, with this machine as its first manager.")
+@click.option("--key-file", metavar="FILE", required=True, help="File with the backup's key; `-` prompts for it")
+@click.option("--advertise-addr", default="", metavar="IP|INTERFACE", help="Address advertised to other nodes")
+@click.option("--listen-addr", default="0.0.0.0", metavar="IP|INTERFACE", help="Listen address (default 0.0.0.0)")
+@click.option(
+    "--data-path-addr", default="", metavar="IP|INTERFACE", help="Address or interface to use for data path traffic"
+)
 @click.argument("file", metavar="FILE")
 @pass_settings
 def restore(
     settings: Settings, key_file: str, advertise_addr: str, listen_addr: str, data_path_addr: str, file: str
 ) -> None:
     path = Path(file).absolute()
-    path.open("rb").close()  # says at once that it cannot be read
+    path.open("rb").close()  # fail early if it cannot be read
     key = click.prompt("Key", hide_input=True) if key_file == "-" else _read_key(Path(key_file))
     parse_key(key)
     own = machine_addresses()

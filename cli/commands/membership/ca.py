@@ -1,4 +1,4 @@
-"""`pyswarm ca`: the certificate that every node's goes back to."""
+"""`pyswarm ca`: print the root CA certificate, which signs every node's certificate."""
 
 import click
 
@@ -8,7 +8,7 @@ from pyswarm.cli.noun import Command
 from pyswarm.cli.settings import Settings, pass_settings
 
 
-@click.command(cls=Command, help="Print the certificate of the cluster's root CA.")
+@click.command(cls=Command, help="Display the root CA certificate.")
 @pass_settings
 def ca(settings: Settings) -> None:
     async def find() -> str:

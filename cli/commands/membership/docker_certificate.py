@@ -1,4 +1,4 @@
-"""`pyswarm docker-certificate`: what a client, or a node, needs for Docker's API over TCP."""
+"""`pyswarm docker-certificate`: issue a client or server TLS certificate for the Docker API over TCP."""
 
 from pathlib import Path
 
@@ -15,14 +15,23 @@ from pyswarm.proto.errors import FailedPrecondition
 @click.command(
     "docker-certificate",
     cls=Command,
-    help="Write ca.pem, cert.pem and key.pem for Docker's API over TCP into FOLDER, signed by the cluster's CA. "
-    "Whoever has a client's is root on every node that listens, until it expires.",
+    help=(
+        "Issue a TLS certificate for the Docker API over TCP: write ca.pem, cert.pem and key.pem to FOLDER, "
+        "signed by the cluster's CA. Until it expires, a client certificate gives root access to every node "
+        "that listens on TCP."
+    ),
 )
 @click.argument("folder", type=click.Path(file_okay=False, path_type=Path))
 @click.option(
-    "--server", "hosts", multiple=True, metavar="ADDRESS", help="For a node instead, which clients reach by this name"
+    "--server",
+    "hosts",
+    multiple=True,
+    metavar="ADDRESS",
+    help="Issue a server certificate instead, for a node that clients reach at this address",
 )
-@click.option("--days", type=click.IntRange(1, 3650), default=90, show_default=True, help="How long it is valid")
+@click.option(
+    "--days", type=click.IntRange(1, 3650), default=90, show_default=True, help="Validity period of the certificate"
+)
 @pass_settings
 def docker_certificate(settings: Settings, folder: Path, hosts: tuple[str, ...], days: int) -> None:
     files = run(docker_api_files(settings, hosts, seconds=days * 86400.0))

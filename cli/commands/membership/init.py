@@ -30,23 +30,53 @@ QUORUM_SECONDS = 5.0
 _POSITIVE = click.IntRange(min=1)
 
 
-@click.command(cls=Command, help="Make this node the first manager of a new cluster.")
-@click.option("--advertise-addr", default="", metavar="IP|INTERFACE", help="Address that other nodes shall use")
-@click.option("--listen-addr", default="0.0.0.0", metavar="IP|INTERFACE", help="Address to listen on (0.0.0.0)")
-@click.option("--data-path-addr", default="", metavar="IP|INTERFACE", help="Address for packets between containers")
-@click.option("--data-path-port", type=_POSITIVE, metavar="PORT", help="UDP port for packets between containers (4789)")
-@click.option("--default-addr-pool", multiple=True, metavar="CIDR", help="Where networks get subnets from (10.0.0.0/8)")
-@click.option("--default-addr-pool-mask-length", type=_POSITIVE, metavar="N", help="Size of those subnets (20)")
-@click.option("--force-new-cluster", is_flag=True, help="The other managers are lost: go on with this one alone")
-@click.option("--autolock", is_flag=True, help="Managers need an unlock key whenever they are started")
-@click.option("--availability", type=AVAILABILITY, default="active", help="Whether this node gets tasks (active)")
-@click.option("--cert-expiry", type=DURATION, default="2160h", help="Validity of node certificates (2160h)")
-@click.option("--dispatcher-heartbeat", type=DURATION, default="500ms", help="Period of the nodes' heartbeats (500ms)")
-@click.option("--task-history-limit", type=int, default=5, help="Dead tasks kept for each slot (5)")
-@click.option("--remove-down-nodes-after", type=DURATION, help="Remove workers that are down for so long (never)")
-@click.option("--label", multiple=True, metavar="NAME=VALUE", help="What this node says of itself: engine.labels.NAME")
+@click.command(cls=Command, help="Initialize a cluster with this node as its first manager.")
+@click.option("--advertise-addr", default="", metavar="IP|INTERFACE", help="Address advertised to other nodes")
+@click.option("--listen-addr", default="0.0.0.0", metavar="IP|INTERFACE", help="Listen address (default 0.0.0.0)")
+@click.option(
+    "--data-path-addr", default="", metavar="IP|INTERFACE", help="Address or interface to use for data path traffic"
+)
+@click.option(
+    "--data-path-port", type=_POSITIVE, metavar="PORT", help="UDP port to use for data path traffic (default 4789)"
+)
+@click.option(
+    "--default-addr-pool",
+    multiple=True,
+    metavar="CIDR",
+    help="Default address pool for network subnets (default 10.0.0.0/8)",
+)
+@click.option(
+    "--default-addr-pool-mask-length",
+    type=_POSITIVE,
+    metavar="N",
+    help="Default address pool subnet mask length (default 20)",
+)
+@click.option(
+    "--force-new-cluster",
+    is_flag=True,
+    help="Force create a new cluster from this manager's state, after losing the other managers",
+)
+@click.option(
+    "--autolock", is_flag=True, help="Enable manager autolocking: starting a stopped manager requires an unlock key"
+)
+@click.option("--availability", type=AVAILABILITY, default="active", help="Availability of the node (default active)")
+@click.option(
+    "--cert-expiry", type=DURATION, default="2160h", help="Validity period for node certificates (default 2160h)"
+)
+@click.option(
+    "--dispatcher-heartbeat", type=DURATION, default="500ms", help="Dispatcher heartbeat period (default 500ms)"
+)
+@click.option(
+    "--task-history-limit", type=int, default=5, help="Task history retention limit for each slot (default 5)"
+)
+@click.option(
+    "--remove-down-nodes-after", type=DURATION, help="Remove workers that have been down for this long (default never)"
+)
+@click.option(
+    "--label", multiple=True, metavar="NAME=VALUE", help="Set an engine label on this node: engine.labels.NAME"
+)
 @click.option("--if-needed", is_flag=True, help="Succeed if this node is a manager already")
-@click.option("-q", "--quiet", is_flag=True, help="Print the node's id, and no join token")
+@click.option("-q", "--quiet", is_flag=True, help="Print only the node ID, without a join token")
 @pass_settings
 def init(
     settings: Settings,
@@ -80,7 +110,7 @@ def init(
                 "--force-new-cluster takes none of --label, --if-needed, --quiet and --remove-down-nodes-after",
                 remedy="Leave these flags out.",
             )
-        # The address it has is the one it keeps, unless another is given.
+        # The node keeps its address unless another one is given.
         address = advertise_address(advertise_addr, machine_addresses()) if advertise_addr else ""
         if is_given("listen_addr"):
             _check_same_listen_address(settings, listen_address(listen_addr, machine_addresses()))
@@ -121,7 +151,7 @@ def init(
 
 
 async def _init(settings: Settings, *, if_needed: bool, is_quiet: bool, **options: Any) -> None:
-    # Only now: the client of the control API brings gRPC, which the flags' errors need not wait for.
+    # Imported late: the control API client loads gRPC, which would delay errors about flags.
     from pyswarm.cli.client.control import connect
 
     await ensure_running(settings)
@@ -145,9 +175,9 @@ async def _init(settings: Settings, *, if_needed: bool, is_quiet: bool, **option
 
 
 async def _same_manager(settings: Settings, options: dict[str, Any]) -> str:
-    """Return this node's id once its manager answers. Raises FailedPrecondition when it is not what was asked for.
+    """Return this node's id once its manager responds. Raises FailedPrecondition if it differs from the request.
 
-    Of the cluster's settings those count that are fixed at its birth: administrators may have changed the others.
+    Only the cluster settings that are fixed at creation are compared: administrators may have changed the others.
     """
     from pyswarm.cli.client.control import connect
 
@@ -167,7 +197,7 @@ async def _same_manager(settings: Settings, options: dict[str, Any]) -> str:
             say("This manager is locked: the cluster's settings were not compared.")
             return node.node_id
         except Unavailable:
-            # After a boot the command may be quicker than the manager, and than its peers.
+            # After a boot, this command may run before the manager and its peers are up.
             if now() >= ends_at:
                 raise
             await asyncio.sleep(1.0)
@@ -232,7 +262,7 @@ async def _apply_after_recovery(
 
 
 async def _refuse_with_quorum(settings: Settings) -> None:
-    """Raise FailedPrecondition when the managers still decide things: then nothing is lost."""
+    """Raise FailedPrecondition if the managers still have a quorum, because then nothing needs to be recovered."""
     from pyswarm.cli.client.control import connect
 
     try:
@@ -242,5 +272,5 @@ async def _refuse_with_quorum(settings: Settings) -> None:
         return
     raise FailedPrecondition(
         "the managers have a quorum: no new cluster is needed",
-        remedy="Take managers that are gone out with `pyswarm node demote` and `pyswarm node rm --force`.",
+        remedy="Remove lost managers with `pyswarm node demote` and `pyswarm node rm --force`.",
     )

@@ -24,15 +24,21 @@ from pyswarm.proto.model.states import Availability
 TOKEN_BYTES_MAX = 4096
 
 
-@click.command(cls=Command, help="Join a cluster through the first of these managers that answers.")
-@click.option("--token", default=None, metavar="TOKEN", help="Join token: decides the role, proves the right")
+@click.command(
+    cls=Command, help="Join a cluster as a worker or a manager, through the first of these managers that responds."
+)
+@click.option("--token", default=None, metavar="TOKEN", help="Token for entry into the cluster; it determines the role")
 @click.option("--token-file", default=None, metavar="FILE|-", help="Read the token from a file, or standard input")
-@click.option("--advertise-addr", default="", metavar="IP|INTERFACE", help="Address that other nodes shall use")
-@click.option("--listen-addr", default="0.0.0.0", metavar="IP|INTERFACE", help="Address to listen on (0.0.0.0)")
-@click.option("--data-path-addr", default="", metavar="IP|INTERFACE", help="Address for packets between containers")
-@click.option("--availability", type=AVAILABILITY, default="active", help="Whether this node gets tasks (active)")
-@click.option("--label", multiple=True, metavar="NAME=VALUE", help="What this node says of itself: engine.labels.NAME")
-@click.option("--wait", type=DURATION, default="0s", help="Go on trying for so long while no manager answers")
+@click.option("--advertise-addr", default="", metavar="IP|INTERFACE", help="Address advertised to other nodes")
+@click.option("--listen-addr", default="0.0.0.0", metavar="IP|INTERFACE", help="Listen address (default 0.0.0.0)")
+@click.option(
+    "--data-path-addr", default="", metavar="IP|INTERFACE", help="Address or interface to use for data path traffic"
+)
+@click.option("--availability", type=AVAILABILITY, default="active", help="Availability of the node (default active)")
+@click.option(
+    "--label", multiple=True, metavar="NAME=VALUE", help="Set an engine label on this node: engine.labels.NAME"
+)
+@click.option("--wait", type=DURATION, default="0s", help="Keep retrying for this long if no manager responds")
 @click.option("--if-needed", is_flag=True, help="Succeed if this node is part of the token's cluster already")
 @click.argument("remotes", metavar="HOST:PORT...", nargs=-1, required=True)
 @pass_settings
@@ -50,7 +56,7 @@ def join(
     remotes: Sequence[str],
 ) -> None:
     if wait < 0:
-        raise click.BadParameter("it is negative", param_hint="--wait")
+        raise click.BadParameter("must not be negative", param_hint="--wait")
     managers = list(dict.fromkeys(map(with_port, remotes)))
     options = {
         "token": _token(token, token_file),
@@ -100,8 +106,8 @@ async def _join(
 
 
 def _must_be_of_this_cluster(settings: Settings, token: str) -> None:
-    """The token's digest names the cluster, also after its secret was rotated."""
-    # Only now: it brings gRPC.
+    """The token's digest identifies the cluster, even after the token's secret has been rotated."""
+    # Imported late: it loads gRPC.
     from pyswarm.proto.rpc.tls import read_certificates
 
     if parse_join_token(token).digest != root_digest(read_certificates(settings.paths.certificates).root.decode()):

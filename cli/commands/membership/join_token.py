@@ -1,4 +1,4 @@
-"""`pyswarm join-token`: show, or replace, the token that lets nodes join in a role."""
+"""`pyswarm join-token`: show or rotate the join token of a role."""
 
 import click
 
@@ -11,9 +11,9 @@ from pyswarm.proto.errors import Unavailable
 from pyswarm.proto.model.states import Role
 
 
-@click.command("join-token", cls=Command, help="Show how to join as a worker or as a manager.")
-@click.option("--rotate", is_flag=True, help="Make a new token; the old one is void at once")
-@click.option("-q", "--quiet", is_flag=True, help="Print only the token")
+@click.command("join-token", cls=Command, help="Show or rotate the join token for workers or managers.")
+@click.option("--rotate", is_flag=True, help="Rotate the join token; the old one stops working immediately")
+@click.option("-q", "--quiet", is_flag=True, help="Only display the token")
 @click.argument("role", type=click.Choice(["worker", "manager"]))
 @pass_settings
 def join_token(settings: Settings, rotate: bool, quiet: bool, role: str) -> None:

@@ -1,4 +1,4 @@
-"""`pyswarm leave`: this node leaves its cluster and forgets it, if asked after its tasks have moved."""
+"""`pyswarm leave`: leave the cluster and delete its local state, optionally after draining this node."""
 
 import click
 
@@ -13,16 +13,21 @@ from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.proto.node_record import read_node_record
 
 
-@click.command(cls=Command, help="Leave the cluster. Images and containers of your own stay.")
-@click.option("-f", "--force", is_flag=True, help="Leave even if this node is a manager")
-@click.option("--drain", is_flag=True, help="Have this node's tasks moved to other nodes first")
-@click.option("--drain-timeout", type=DURATION, default=None, help="Leave after so long in any case (the node's: 5m)")
+@click.command(cls=Command, help="Leave the cluster. Images and standalone containers are kept.")
+@click.option("-f", "--force", is_flag=True, help="Force this node to leave, even if it is a manager")
+@click.option("--drain", is_flag=True, help="Move this node's tasks to other nodes first")
+@click.option(
+    "--drain-timeout",
+    type=DURATION,
+    default=None,
+    help="Leave after this long even if tasks remain (default: the node's drain timeout, 5m)",
+)
 @pass_settings
 def leave(settings: Settings, force: bool, drain: bool, drain_timeout: float | None) -> None:
     if drain_timeout is not None and not drain:
         raise click.UsageError("--drain-timeout goes with --drain.")
     if drain_timeout is not None and drain_timeout < 0:
-        raise click.BadParameter("it is negative", param_hint="--drain-timeout")
+        raise click.BadParameter("must not be negative", param_hint="--drain-timeout")
     if drain:
         run(_drain(settings, drain_timeout, force=force))
     run(ask(settings, "leave", timeout_seconds=SILENCE_SECONDS, say=say, force=force))
@@ -30,8 +35,8 @@ def leave(settings: Settings, force: bool, drain: bool, drain_timeout: float | N
 
 
 async def _drain(settings: Settings, seconds: float | None, *, force: bool) -> None:
-    """A machine that is about to be taken away leaves in any case: what keeps it from draining is only a warning."""
-    # Only now: it brings gRPC.
+    """A failed drain is only a warning: a machine that is about to be terminated must leave regardless."""
+    # Imported late: it loads gRPC.
     from pyswarm.cli.client.draining import drain
 
     try:
@@ -39,7 +44,7 @@ async def _drain(settings: Settings, seconds: float | None, *, force: bool) -> N
         await ask(settings, "status", timeout_seconds=SILENCE_SECONDS)
         node = read_node_record(settings.paths.node_file)
     except FailedPrecondition:
-        return  # its record is damaged, or it is another machine's: `leave` has the words for that
+        return  # a damaged node record, or another machine's: `leave` reports that
     if node is None or not node.managers or (node.is_manager and not force):
         return
     say("moving this node's tasks to other nodes")

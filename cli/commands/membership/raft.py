@@ -1,4 +1,4 @@
-"""`pyswarm raft …`: how the managers' consensus fares, and the keys that seal it on the disk."""
+"""`pyswarm raft …`: show Raft status, and rotate the key that encrypts the Raft data on disk."""
 
 import json
 
@@ -14,12 +14,12 @@ from pyswarm.proto.errors import Unavailable
 from pyswarm.proto.v1 import raft_pb2
 
 
-@click.group(cls=Noun, help="See how the managers' consensus fares, and rotate the keys that seal it.")
+@click.group(cls=Noun, help="Show Raft status and rotate its encryption key.")
 def raft() -> None:
     pass
 
 
-@raft.command(help="Show every manager's part in consensus. Fails when the managers have no quorum.")
+@raft.command(help="Show Raft status: quorum, leader and each manager's state. Fails if the managers have no quorum.")
 @format_option
 @pass_settings
 def status(settings: Settings, format_: str) -> None:
@@ -39,7 +39,10 @@ def status(settings: Settings, format_: str) -> None:
         raise Unavailable(cause, remedy=remedy)
 
 
-@raft.command("rotate-key", help="Seal what this manager keeps on its disk under a new key from now on.")
+@raft.command(
+    "rotate-key",
+    help="Rotate the key that encrypts this manager's data on disk. Files written from now on use the new key.",
+)
 @pass_settings
 def rotate_key(settings: Settings) -> None:
     async def ask() -> int:

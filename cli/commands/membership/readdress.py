@@ -1,6 +1,7 @@
-"""`pyswarm node update --advertise-addr`: this machine's node is found under another address from now on.
+"""`pyswarm node update --advertise-addr`: change the advertise address of this machine's node.
 
-pyswarmd does it, because the managers may be out of reach from the old address; they learn the new one from the node.
+pyswarmd makes the change, because the managers may be unreachable from the old address. They learn the new one from the
+node.
 """
 
 import socket
@@ -36,10 +37,10 @@ async def readdress(settings: Settings, name: str, address: str) -> None:
 
 
 async def _be_in_reach(settings: Settings, address: str) -> None:
-    """Return once this manager hears from the leader. Raises Unavailable.
+    """Return once this manager is in contact with the leader. Raises Unavailable.
 
-    The agent has its session by then, but it calls others. A manager is called, and one that waits at a wrong address
-    counts among those that a majority needs.
+    The agent's session proves only outgoing connectivity. A manager must also accept connections, and one with a wrong
+    address still counts toward the quorum size.
     """
     try:
         async with connect(settings) as client:

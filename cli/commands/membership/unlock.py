@@ -1,6 +1,6 @@
-"""`pyswarm unlock` and `pyswarm unlock-key`: what a manager needs that was started in an autolocked cluster.
+"""`pyswarm unlock` and `pyswarm unlock-key`: unlock a restarted manager in an autolocked cluster.
 
-The key is never an argument: those are seen by everybody on the machine.
+The key is never an argument, because arguments are visible to every user of the machine.
 """
 
 import sys
@@ -20,7 +20,7 @@ UNLOCK_TIMEOUT_SECONDS = 90.0
 
 
 @click.command(
-    cls=Command, help="Give this node's locked manager the unlock key: from a prompt, or from standard input."
+    cls=Command, help="Unlock this node's manager. The unlock key is read from a prompt, or from standard input."
 )
 @pass_settings
 def unlock(settings: Settings) -> None:
@@ -30,7 +30,7 @@ def unlock(settings: Settings) -> None:
 
 
 def _typed_key() -> str:
-    """Return the key as given, at a terminal without showing it."""
+    """Read the key; on a terminal, without echo."""
     if _is_terminal():
         return str(click.prompt("Enter unlock key", hide_input=True))
     return word_in(sys.stdin.buffer.readline()).rstrip("\ufffd\r")  # a line of UTF-16 ends within a character
@@ -40,9 +40,9 @@ def _is_terminal() -> bool:
     return sys.stdin.isatty()
 
 
-@click.command("unlock-key", cls=Command, help="Show the key that unlocks managers.")
-@click.option("--rotate", is_flag=True, help="Make a new key; managers that run take it over by themselves")
-@click.option("-q", "--quiet", is_flag=True, help="Print only the key")
+@click.command("unlock-key", cls=Command, help="Show or rotate the unlock key.")
+@click.option("--rotate", is_flag=True, help="Rotate the unlock key; running managers switch to it automatically")
+@click.option("-q", "--quiet", is_flag=True, help="Only display the key")
 @pass_settings
 def unlock_key(settings: Settings, rotate: bool, quiet: bool) -> None:
     key = run(_unlock_key(settings, rotate=rotate))

@@ -14,7 +14,7 @@ from pyswarm.cli.view.membership import how_to_unlock
 from pyswarm.proto.codec.constraint import parse_constraint
 
 
-@click.command(cls=Command, help="Change the cluster's settings.")
+@click.command(cls=Command, help="Update the cluster's settings.")
 @click.option(
     "--autolock",
     type=bool,
@@ -22,18 +22,22 @@ from pyswarm.proto.codec.constraint import parse_constraint
     flag_value="true",
     default=None,
     metavar="[true|false]",
-    help="Whether managers need an unlock key whenever they are started",
+    help="Manager autolocking: whether starting a stopped manager requires an unlock key",
 )
-@click.option("--cert-expiry", type=DURATION, default=None, help="Validity of node certificates issued from now on")
-@click.option("--dispatcher-heartbeat", type=DURATION, default=None, help="Period of the nodes' heartbeats")
+@click.option(
+    "--cert-expiry", type=DURATION, default=None, help="Validity period for node certificates issued from now on"
+)
+@click.option("--dispatcher-heartbeat", type=DURATION, default=None, help="Dispatcher heartbeat period")
 @click.option(
     "--mesh-nodes",
     multiple=True,
     metavar="CONSTRAINT",
-    help='Only nodes that meet all of these take connections for the published ports of others ("": all nodes)',
+    help='Limit the routing mesh to the nodes that meet all of these constraints ("": all nodes)',
 )
-@click.option("--remove-down-nodes-after", type=DURATION, help="Remove workers that are down for so long (0: never)")
-@click.option("--task-history-limit", type=int, default=None, help="Dead tasks kept for each slot")
+@click.option(
+    "--remove-down-nodes-after", type=DURATION, help="Remove workers that have been down for this long (0: never)"
+)
+@click.option("--task-history-limit", type=int, default=None, help="Task history retention limit for each slot")
 @click.option(
     "--worker-reads",
     type=bool,
@@ -41,7 +45,7 @@ from pyswarm.proto.codec.constraint import parse_constraint
     flag_value="true",
     default=None,
     metavar="[true|false]",
-    help="Whether Docker's API on workers lists services, tasks and nodes",
+    help="Whether the Docker API on workers can list services, tasks and nodes",
 )
 @click.pass_context
 @pass_settings

@@ -1,1 +1,1 @@
-"""The commands about networks; what several nouns share lies one folder up."""
+"""Commands for networks. Code shared with other commands is in the parent package."""

@@ -1,4 +1,4 @@
-"""`pyswarm network …`: making, listing and removing. Looking into one, and connecting, are in files of their own."""
+"""`pyswarm network create`, `ls`, `rm` and `prune`. `inspect` and `connect` have their own modules."""
 
 from collections.abc import Sequence
 from contextlib import suppress
@@ -46,7 +46,7 @@ _CHOICES = {
 }
 
 
-@click.group(cls=Noun, help="Manage networks: containers on one reach each other by name, on all nodes.")
+@click.group(cls=Noun, help="Manage networks. Containers on a network reach each other by name, across nodes.")
 def network() -> None:
     pass
 
@@ -57,29 +57,45 @@ for command in (inspect, connect, disconnect):
 
 @network.command(help="Create a network.")
 @click.option(
-    "-d", "--driver", default="", help="overlay spans the cluster, bridge one node (overlay in a cluster, else bridge)"
+    "-d",
+    "--driver",
+    default="",
+    help="Driver: overlay spans the cluster, bridge one node (default overlay in a cluster, else bridge)",
 )
 @click.option(
-    "-o", "--opt", multiple=True, metavar="KEY[=VALUE]", help="encrypted, com.docker.network.driver.mtu=BYTES"
+    "-o",
+    "--opt",
+    multiple=True,
+    metavar="KEY[=VALUE]",
+    help="Set driver specific options: encrypted, com.docker.network.driver.mtu=BYTES",
 )
-@click.option("--label", multiple=True, metavar="NAME=VALUE", help="Set a label")
-@click.option("--internal", is_flag=True, help="Give containers no way out of the network")
-@click.option("--attachable", is_flag=True, help="Let in containers of one's own, and tasks that are connected by hand")
+@click.option("--label", multiple=True, metavar="NAME=VALUE", help="Set metadata on a network")
+@click.option("--internal", is_flag=True, help="Restrict external access to the network")
+@click.option("--attachable", is_flag=True, help="Enable manual attachment of standalone containers and tasks")
 @click.option("--ipv4/--no-ipv4", default=True, hidden=True)
-@click.option("--ipv6", is_flag=True, help="Give containers IPv6 addresses as well")
-@click.option("--subnet", multiple=True, metavar="CIDR", help="The network's addresses (a free one of the pools)")
-@click.option("--ip-range", multiple=True, metavar="CIDR", help="Hand out addresses from this part of the subnet")
-@click.option("--gateway", multiple=True, metavar="ADDRESS", help="The gateway in the subnet (its first address)")
-@click.option("--aux-address", multiple=True, metavar="NAME=ADDRESS", help="An address that is never handed out")
+@click.option("--ipv6", is_flag=True, help="Enable IPv6 networking")
+@click.option(
+    "--subnet", multiple=True, metavar="CIDR", help="Subnet in CIDR format (default: a free one from the address pools)"
+)
+@click.option("--ip-range", multiple=True, metavar="CIDR", help="Allocate container IPs from a sub-range of the subnet")
+@click.option("--gateway", multiple=True, metavar="ADDRESS", help="Gateway for the subnet (default: its first address)")
+@click.option(
+    "--aux-address",
+    multiple=True,
+    metavar="NAME=ADDRESS",
+    help="Auxiliary address, which is never allocated to a container",
+)
 @click.option("--ipam-driver", default="default", hidden=True)
-@click.option("--ipam-opt", multiple=True, metavar="KEY=VALUE", help="Options that are kept with the subnets")
+@click.option(
+    "--ipam-opt", multiple=True, metavar="KEY=VALUE", help="Set IPAM options, which are stored with the subnets"
+)
 @click.option(
     "--scope",
     type=click.Choice(["swarm", "local"]),
-    help="Who keeps it; a bridge network of the scope swarm is on each node",
+    help="Control the network's scope; a bridge network with swarm scope exists on each node",
 )
-@click.option("--config-only", is_flag=True, help="Only hold subnets and options for another network")
-@click.option("--config-from", default="", metavar="NETWORK", help="Take subnets and options from that network")
+@click.option("--config-only", is_flag=True, help="Create a configuration only network")
+@click.option("--config-from", default="", metavar="NETWORK", help="The network from which to copy the configuration")
 @refused_option("--ingress", is_flag=True, remedy="The routing mesh is always there, and has no subnet to choose.")
 @click.argument("name", metavar="NETWORK")
 @pass_settings
@@ -108,7 +124,8 @@ def _is_of_this_node(settings: Settings, spec: NetworkSpec, scope: str | None) -
 
 
 @network.command(
-    "ls", help="List networks. Of the cluster's, a worker lists those that are attachable or have containers on it."
+    "ls",
+    help="List networks. A worker shows only those cluster networks that are attachable or that its containers use.",
 )
 @filter_option
 @format_option
@@ -134,8 +151,8 @@ def list_networks(settings: Settings, filters: Sequence[str], format_: str, quie
     echo_list(rows, NETWORK_COLUMNS + (FURTHER_COLUMNS if is_template else ()), format_=format_, quiet=quiet)
 
 
-@network.command("rm", help="Remove networks that nothing uses.")
-@click.option("-f", "--force", is_flag=True, help="Do not mind when there is no such network")
+@network.command("rm", help="Remove one or more unused networks.")
+@click.option("-f", "--force", is_flag=True, help="Do not error if the network does not exist")
 @click.argument("names", metavar="NETWORK...", nargs=-1, required=True)
 @pass_settings
 def remove(settings: Settings, force: bool, names: Sequence[str]) -> None:
@@ -153,7 +170,7 @@ def remove(settings: Settings, force: bool, names: Sequence[str]) -> None:
 
 
 async def _remove(settings: Settings, name: str) -> None:
-    """The beginning of an id of this node's means its network only if the cluster has none of that name."""
+    """An id prefix selects a local network only if the cluster has no network with that name."""
     own, is_exact = await found_here(settings, name)
     if not is_exact and is_in_a_cluster(settings):
         try:
@@ -171,28 +188,34 @@ async def _remove(settings: Settings, name: str) -> None:
 def _check_removable(name: str) -> None:
     if name in PREDEFINED:
         remedy = (
-            "`pyswarm update --mesh-nodes` says which nodes take connections for others." if name == INGRESS else ""
+            "`pyswarm update --mesh-nodes` selects the nodes that take part in the routing mesh."
+            if name == INGRESS
+            else ""
         )
         raise FailedPrecondition(f"{name} is a pre-defined network and cannot be removed", remedy=remedy)
 
 
-@network.command(help="Remove all networks that no service and no container uses.")
-@click.option("-f", "--force", is_flag=True, help="Do not ask")
+@network.command(help="Remove all unused networks.")
+@click.option("-f", "--force", is_flag=True, help="Do not prompt for confirmation")
 @click.option(
-    "--filter", "filters", multiple=True, metavar="KEY=VALUE", help="Only what matches: until=TIME, label=NAME[=VALUE]"
+    "--filter",
+    "filters",
+    multiple=True,
+    metavar="KEY=VALUE",
+    help="Provide filter values: until=TIME, label=NAME[=VALUE]",
 )
 @pass_settings
 def prune(settings: Settings, force: bool, filters: Sequence[str]) -> None:
     wanted = parse_filters(filters, COMMON_FILTERS)
     if not force:
         click.confirm(
-            "This removes all networks that nothing uses, on a manager also the cluster's. Go on?", abort=True, err=True
+            "This will remove all unused networks; on a manager, also the cluster's. Continue?", abort=True, err=True
         )
     run(remove_unused_networks(settings, wanted))
 
 
 async def remove_unused_networks(settings: Settings, wanted: Filters) -> None:
-    """Remove this node's networks that match and that nothing uses, on a manager also the cluster's; tell which."""
+    """Remove and list the matching unused local networks; on a manager, also the cluster's."""
     removed: list[str] = []
 
     def unused(found: NetworkList) -> list[Network]:
@@ -200,7 +223,7 @@ async def remove_unused_networks(settings: Settings, wanted: Filters) -> None:
 
     try:
         for each in unused(await made_here(settings)):
-            with suppress(NotFound, FailedPrecondition):  # somebody has removed it, or begun to use it, since
+            with suppress(NotFound, FailedPrecondition):  # removed, or taken into use, in the meantime
                 async with connect_local_networks(settings) as worker:
                     await worker.remove(each.id)
                 removed.append(each.spec.name)

@@ -1,4 +1,4 @@
-"""`pyswarm network connect` and `disconnect`: a further network for one container of this node."""
+"""`pyswarm network connect` and `disconnect`: add or remove a network of a container on this node."""
 
 from collections.abc import Sequence
 from contextlib import suppress
@@ -28,12 +28,21 @@ from pyswarm.proto.model.own_containers import OwnEndpoint
 
 
 @click.command(
-    cls=Command, help="Connect a container of this node to a network; a task's to an attachable one, until it ends."
+    cls=Command,
+    help=(
+        "Connect a container on this node to a network. A task can be connected to an attachable network, until "
+        "it ends."
+    ),
 )
-@click.option("--alias", "aliases", multiple=True, metavar="NAME", help="A further name of it on that network")
-@click.option("--ip", default="", metavar="ADDRESS", help="Its IPv4 address (the next free one)")
-@click.option("--ip6", default="", metavar="ADDRESS", help="Its IPv6 address, which lies as far into its subnet")
-@click.option("--link", "links", multiple=True, metavar="CONTAINER[:NAME]", help="A name that it alone has for another")
+@click.option("--alias", "aliases", multiple=True, metavar="NAME", help="Add a network-scoped alias for the container")
+@click.option("--ip", default="", metavar="ADDRESS", help="IPv4 address (default: the next free one)")
+@click.option(
+    "--ip6",
+    default="",
+    metavar="ADDRESS",
+    help="IPv6 address; must have the same offset in its subnet as the IPv4 address",
+)
+@click.option("--link", "links", multiple=True, metavar="CONTAINER[:NAME]", help="Add a link to another container")
 @refused_option("--link-local-ip", remedy="Networks are routed, and carry no link-local addresses: use --ip.")
 @refused_option("--driver-opt", remedy="A link has no options: set the kernel's with the service's --sysctl.")
 @refused_option("--gw-priority", remedy="The default route always leads through the node's own bridge.")
@@ -66,9 +75,17 @@ def connect(
 
 
 @click.command(
-    cls=Command, help="Take a container of this node off a network; a task's off one that it was connected to."
+    cls=Command,
+    help=(
+        "Disconnect a container on this node from a network. For a task, only from one added with `network connect`."
+    ),
 )
-@click.option("-f", "--force", is_flag=True, help="Also one that has ended or is not on this node, by its name or id")
+@click.option(
+    "-f",
+    "--force",
+    is_flag=True,
+    help="Force the disconnect by name or ID, even if the container has exited or is on another node",
+)
 @click.argument("name", metavar="NETWORK")
 @click.argument("container")
 @pass_settings
@@ -103,7 +120,7 @@ def disconnect(settings: Settings, force: bool, name: str, container: str) -> No
 async def _check_for_tasks(settings: Settings, name: str, container: str) -> None:
     if name in PREDEFINED or (await found_here(settings, name))[1]:
         with suppress(Unavailable):  # the network is wrong in any case
-            await _running(settings, container)  # a name that is nobody's is the likelier mistake
+            await _running(settings, container)  # an unknown container name is the likelier mistake
         raise FailedPrecondition(
             f"network {name} is not manually attachable",
             remedy="A task's container needs one of the cluster: `pyswarm network create --attachable NAME`.",

@@ -1,4 +1,4 @@
-"""`pyswarm network inspect`: what is known of a network, and which containers of this node are on it."""
+"""`pyswarm network inspect`: a network's details, and this node's containers on it."""
 
 import asyncio
 from collections.abc import Collection, Sequence
@@ -25,9 +25,11 @@ MANAGERS_SECONDS = 3.0
 _LOOPBACK = "127.0.0.1"
 
 
-@click.command(cls=Command, help="Print everything about networks, with this node's containers on them, as JSON.")
+@click.command(
+    cls=Command, help="Display detailed information on one or more networks, with this node's containers on them."
+)
 @object_format_option
-@click.option("-v", "--verbose", is_flag=True, help="Also the services on it, with their tasks on all nodes")
+@click.option("-v", "--verbose", is_flag=True, help="Also show the network's services, with their tasks on all nodes")
 @click.argument("names", metavar="NETWORK...", nargs=-1, required=True)
 @pass_settings
 def inspect(settings: Settings, format_: str, verbose: bool, names: Sequence[str]) -> None:
@@ -47,7 +49,7 @@ async def described_network(settings: Settings, name: str, *, verbose: bool = Fa
         except NotFound:
             if own is None:
                 raise
-    assert own is not None, "only what is there is exact"
+    assert own is not None, "an exact match implies a network"
     async with connect_local_networks(settings) as worker:
         records = await worker.records()
     live = {container.id: container.name for container in await live_containers(settings)}
@@ -84,7 +86,7 @@ async def _built_in(settings: Settings, name: str) -> Json:
 
 
 async def with_its_networks(settings: Settings, described: Json) -> Json:
-    """Return what `container inspect` has found, with the networks that the container has addresses on."""
+    """Add the networks on which the container has addresses to the result of `container inspect`."""
     if is_own_id(described["Id"]):
         return described
     container = next((each for each in await live_containers(settings) if each.id == described["Id"]), None)
@@ -100,10 +102,10 @@ async def with_its_networks(settings: Settings, described: Json) -> Json:
 
 
 async def _stored_networks(settings: Settings) -> Sequence[Network]:
-    """A container can be looked at while no manager answers: only the names of its networks are missing then."""
+    """Inspecting a container works without managers: only the names of its networks are then missing."""
     try:
         async with asyncio.timeout(MANAGERS_SECONDS), connect_networks(settings, from_any_node=True) as client:
             return (await client.networks()).networks
     except (TimeoutError, SwarmError):
-        warn_of(["no manager tells which networks there are, so the container's are left out"])
+        warn_of(["no manager responded, so the container's cluster networks are left out"])
         return ()

@@ -1,1 +1,1 @@
-"""The commands about services and their tasks; what several nouns share lies one folder up."""
+"""Commands for services and their tasks. Code shared with other commands is in the parent package."""

@@ -1,9 +1,9 @@
-"""Which image services get when they are written: the one that their tag stands for at that moment.
+"""Pin a service's image to a digest when the service is created or updated.
 
-So all replicas run the same bytes, whenever and wherever they start, and writing a service again once its tag means
-another image is an update. This node's runtime asks the registry, because it knows how to reach it. Where it cannot
-tell, people are warned and nothing else is held up. The cluster's own images come before the registry's, and an image
-that only this node has becomes one of them (`proto/image_offers.py`).
+All replicas then run the same image, whenever and wherever they start, and writing a service again after its tag has
+moved is an update. This node's runtime queries the registry, because it knows how to reach it. If that fails, the user
+gets a warning and the command continues. Cluster images take precedence over the registry's, and an image that only
+this node has becomes a cluster image (`proto/image_offers.py`).
 """
 
 import asyncio
@@ -28,15 +28,17 @@ from pyswarm.proto.model.spec import ServiceSpec
 from pyswarm.proto.printable import escape_message
 
 ASK_SECONDS_MAX = 10.0
-"""How long a registry may keep people waiting; nodes have more patience when they pull."""
+"""Short, because the user is waiting. Nodes use a longer timeout when they pull."""
 
 ALWAYS, CHANGED, NEVER = "always", "changed", "never"
 RELOADED = "reloaded"
-"""For `service update --force`, by which people roll out what they have loaded or built anew under the same tag."""
+"""For `service update --force`, which users run to roll out an image that was reloaded or rebuilt under the
+same tag.
+"""
 
 
 def resolve_image_option(command: Callable[..., Any]) -> Callable[..., Any]:
-    text = "When to ask the registry what tags stand for"
+    text = "When to query the registry to resolve image digests"
     kind = click.Choice([ALWAYS, CHANGED, NEVER])
     return click.option("--resolve-image", type=kind, default=ALWAYS, show_default=True, help=text)(command)
 
@@ -50,9 +52,9 @@ async def pin_images(
     when: str = ALWAYS,
     only_looks: bool = False,
 ) -> tuple[ServiceSpec, ...]:
-    """Return the specs with images pinned by digest. `before` has the images that services have now, by name.
+    """Return the specs with images pinned by digest. `before` has the services' current images, by service name.
 
-    An image that is not asked for, or cannot be, stays what it was if the service has it under the same tag. Raises
+    An image that is not resolved, or cannot be, keeps its digest if the service already has the same tag. Raises
     InvalidReference.
     """
     if when == RELOADED:
@@ -75,7 +77,7 @@ async def pin_images(
 
 
 async def _reloaded(settings: Settings, client: ControlClient, spec: ServiceSpec) -> ServiceSpec:
-    """Only an image that the cluster keeps is looked at again: no registry is asked, and a rollback stays in force."""
+    """Resolve again only if it is a cluster image: no registry is queried, and a rollback stays in effect."""
     name = without_digest(_image(spec))
     if name == _image(spec) or not is_served(settings.paths.runtime_socket):
         return spec
@@ -103,7 +105,9 @@ def images_of(rows: Sequence[ServiceRow]) -> dict[str, str]:
 async def _ask(
     settings: Settings, client: ControlClient, images: Sequence[str], *, only_looks: bool
 ) -> dict[str, str | SwarmError]:
-    """Return each image pinned, or why it cannot be. A registry says the same wherever it is asked from: here."""
+    """Return each image pinned, or the error. The registry's answer is the same on every node, so query it
+    from here.
+    """
     try:
         async with connect_runtime(Settings(settings.paths)) as runtime, image_offers(settings, client) as offers:
 
@@ -122,7 +126,7 @@ async def _ask(
 
 async def _ask_one(runtime: RuntimeClient, image: str) -> str | SwarmError:
     try:
-        # Our own patience ends first, so that the registry is blamed and not the runtime that waits for it.
+        # This timeout expires first, so that the error blames the registry and not the runtime that waits for it.
         async with asyncio.timeout(ASK_SECONDS_MAX):
             return pinned(image, await runtime.digest_of(image, timeout_seconds=2 * ASK_SECONDS_MAX))
     except TimeoutError:

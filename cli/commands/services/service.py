@@ -1,4 +1,4 @@
-"""`pyswarm service …`: the group and the commands that look; those that write are in files of their own."""
+"""`pyswarm service …`: the group, `ls`, `ps`, `inspect` and `rm`. The other commands have their own modules."""
 
 from collections.abc import Mapping, Sequence
 
@@ -64,7 +64,7 @@ def list_services(settings: Settings, filters: Sequence[str], format_: str, quie
     echo_list(rows, SERVICE_COLUMNS, format_=format_, quiet=quiet)
 
 
-@service.command(help="List the tasks of services.")
+@service.command(help="List the tasks of one or more services.")
 @filter_option
 @format_option
 @quiet_option
@@ -95,8 +95,8 @@ def ps(
     echo_each_failure(failures)
 
 
-@service.command(help="Show services in full.")
-@click.option("--pretty", is_flag=True, help="Print for people")
+@service.command(help="Display detailed information on one or more services.")
+@click.option("--pretty", is_flag=True, help="Print the information in a human friendly format")
 @object_format_option
 @click.argument("names", metavar="SERVICE...", nargs=-1, required=True)
 @pass_settings
@@ -114,7 +114,7 @@ def inspect(settings: Settings, pretty: bool, format_: str, names: Sequence[str]
     echo_each_failure(failures)
 
 
-@service.command("rm", help="Remove services.")
+@service.command("rm", help="Remove one or more services.")
 @click.argument("names", metavar="SERVICE...", nargs=-1, required=True)
 @pass_settings
 def remove(settings: Settings, names: Sequence[str]) -> None:

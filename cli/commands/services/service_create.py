@@ -1,4 +1,4 @@
-"""`pyswarm service create`."""
+"""`pyswarm service create`: create a service and wait for it to converge."""
 
 import os
 from collections.abc import Sequence
@@ -26,7 +26,7 @@ from pyswarm.proto.model.spec import ServiceSpec
 
 @click.command(
     cls=Command,
-    help="Create a service and follow it until its tasks run.",
+    help="Create a new service and wait until its tasks are running.",
     # What follows the image is the container's command, with flags of its own.
     context_settings={"allow_interspersed_args": False},
 )
@@ -57,7 +57,7 @@ async def _create(settings: Settings, spec: ServiceSpec, *, when: str, detach: b
 
 
 def _made_up_name(image: str) -> str:
-    """A name that tells what runs, and that nobody has."""
+    """Return a unique name that shows which image the service runs."""
     repository, _ = split_reference(image)
     word = "".join(c for c in repository.rpartition("/")[2] if c.isascii() and c.isalnum())[:40]
     return f"{word or 'service'}-{SYSTEM_ENTROPY.new_id()[:6]}"

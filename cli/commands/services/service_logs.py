@@ -1,4 +1,4 @@
-"""`pyswarm service logs`."""
+"""`pyswarm service logs`: fetch or follow the logs of a service or a task."""
 
 import asyncio
 from functools import partial
@@ -25,18 +25,27 @@ from pyswarm.proto.rpc.log_order import in_time
 from pyswarm.proto.v1.logs_pb2 import LogOptions
 
 
-@click.command(cls=Command, help="Print what the tasks of a service, or one task, wrote.")
-@click.option("-f", "--follow", is_flag=True, help="Go on with what they write from now on")
-@click.option("-n", "--tail", default="all", metavar="N|all", help="Lines from the end of each task's log (all)")
+@click.command(cls=Command, help="Fetch the logs of a service or task.")
+@click.option("-f", "--follow", is_flag=True, help="Follow log output")
 @click.option(
-    "--since", default="", metavar="TIME", help="Lines since a moment (2026-01-02T13:23:37Z) or a length (42m)"
+    "-n",
+    "--tail",
+    default="all",
+    metavar="N|all",
+    help="Number of lines to show from the end of each task's log (default all)",
 )
-@click.option("--until", default="", metavar="TIME", help="Lines before a moment or a length of time ago; then it ends")
-@click.option("-t", "--timestamps", is_flag=True, help="Print when each line was written")
+@click.option(
+    "--since",
+    default="",
+    metavar="TIME",
+    help="Show logs since a timestamp (2026-01-02T13:23:37Z) or relative time (42m)",
+)
+@click.option("--until", default="", metavar="TIME", help="Show logs before a timestamp or relative time, then exit")
+@click.option("-t", "--timestamps", is_flag=True, help="Show timestamps")
 @details_option
-@click.option("--raw", is_flag=True, help="Print the lines alone")
+@click.option("--raw", is_flag=True, help="Print only the lines, without a task prefix")
 @click.option("--no-resolve", is_flag=True, help="Do not map ids to names")
-@click.option("--no-task-ids", is_flag=True, help="Leave task ids out")
+@click.option("--no-task-ids", is_flag=True, help="Do not include task IDs in output")
 @no_trunc_option
 @click.argument("name", metavar="SERVICE|TASK")
 @pass_settings
@@ -57,7 +66,7 @@ def logs(
     style = LogStyle(timestamps, raw, no_resolve, no_task_ids, no_trunc, details)
     lines, now = _lines(tail), SYSTEM_CLOCK.now()
     begins, ends = parse_since(since, now=now), parse_since(until, now=now)
-    # What lies in the past needs no following.
+    # If `until` is in the past, there is nothing to follow.
     options = LogOptions(follow=follow and not 0 < ends <= now, tail=lines, since=begins, until=ends, in_pieces=True)
     run(_logs(settings, name, style, options, seconds=ends - now if options.follow and ends else None))
 
@@ -71,12 +80,12 @@ def _lines(text: str) -> int:
 
 
 async def _logs(settings: Settings, name: str, style: LogStyle, options: LogOptions, *, seconds: float | None) -> None:
-    """Print them; what is followed is followed for so many seconds, or until interrupted."""
+    """Print the logs. With --follow, stop after `seconds` or when interrupted."""
     try:
         async with asyncio.timeout(seconds):
             await _print(settings, name, style, options)
     except TimeoutError:
-        pass  # `until` has come
+        pass  # `until` was reached
 
 
 async def _print(settings: Settings, name: str, style: LogStyle, options: LogOptions) -> None:
@@ -86,7 +95,7 @@ async def _print(settings: Settings, name: str, style: LogStyle, options: LogOpt
         if options.follow:
             stream = follow_logs(lambda wanted: ask(options=wanted), options)
         else:
-            # One task's log is in order, and nothing of it has to be held.
+            # A single task's log is already in order, so it needs no buffering.
             stream = ask(options=options) if len(known.tasks) == 1 else in_time(ask(options=options))
         notes: list[str] = []
         origins = {task.id: origin_of(task.id, known, style) for task in known.tasks}
@@ -98,7 +107,7 @@ async def _print(settings: Settings, name: str, style: LogStyle, options: LogOpt
                 say(escape_line(message.note))
                 continue
             if message.task_id not in origins:
-                # A task that was made while we follow.
+                # A task that was created while following.
                 known = await client.tasks(service_ids=service_ids, ids=() if service_ids else task_ids)
                 origins |= {task.id: origin_of(task.id, known, style) for task in known.tasks}
                 origins.setdefault(message.task_id, origin_of(message.task_id, known, style))
@@ -109,12 +118,12 @@ async def _print(settings: Settings, name: str, style: LogStyle, options: LogOpt
         if notes and not options.follow:
             raise Unavailable(
                 "the logs are incomplete",
-                remedy="What is missing is said above; `pyswarm node ls` shows which nodes are connected.",
+                remedy="The messages above name the missing logs; `pyswarm node ls` shows which nodes are connected.",
             )
 
 
 def _tell_rejected(known: TaskList) -> None:
-    """Say why tasks never ran: whoever looks for their logs will find none."""
+    """Explain why tasks never ran, since they have no logs."""
     for why in dict.fromkeys(task_error(task) for task in known.tasks if task.state is TaskState.REJECTED):
         say(f"nothing was written by tasks that were rejected: {escape_line(why)}")
 
@@ -128,7 +137,8 @@ async def _find(client: ControlClient, name: str) -> tuple[list[str], list[str],
             listed = await one_task(client, name)
         except NotFound:
             raise NotFound(
-                f"no such service or task: {name}", remedy="`pyswarm service ls` and `service ps` list what there is."
+                f"no such service or task: {name}",
+                remedy="Run `pyswarm service ls` and `service ps` to list services and tasks.",
             ) from None
         return [], [listed.tasks[0].id], listed
     return [service.id], [], await client.tasks(service_ids=[service.id])

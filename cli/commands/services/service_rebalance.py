@@ -1,4 +1,4 @@
-"""`pyswarm service rebalance`."""
+"""`pyswarm service rebalance`: spread tasks evenly over the nodes again."""
 
 from collections.abc import Sequence
 
@@ -13,12 +13,14 @@ from pyswarm.cli.settings import Settings, pass_settings
 
 @click.command(
     cls=Command,
-    help="Spread services evenly over their nodes again: no more tasks than needed are moved, each after its "
-    "replacement runs, within the service's budget (--move-parallelism). All services when none is named.",
+    help=(
+        "Spread the tasks of services (default: all) evenly over their nodes. As few tasks as possible are "
+        "moved, each after its replacement is running, within the service's --move-parallelism."
+    ),
 )
-@click.option("--dry-run", is_flag=True, help="Only tell which tasks would be moved where")
-@click.option("-d", "--detach", is_flag=True, help="Exit at once instead of waiting until the tasks have been moved")
-@click.option("-q", "--quiet", is_flag=True, help="Show no progress")
+@click.option("--dry-run", is_flag=True, help="Only show which tasks would be moved where")
+@click.option("-d", "--detach", is_flag=True, help="Exit immediately instead of waiting for the tasks to move")
+@click.option("-q", "--quiet", is_flag=True, help="Suppress progress output")
 @click.argument("names", metavar="[SERVICE...]", nargs=-1)
 @pass_settings
 def rebalance(settings: Settings, dry_run: bool, detach: bool, quiet: bool, names: Sequence[str]) -> None:

@@ -1,4 +1,4 @@
-"""`pyswarm service update`, `scale` and `rollback`: read, change, write; then follow."""
+"""`pyswarm service update`, `scale` and `rollback`: read, modify and write the spec, then wait for convergence."""
 
 import os
 from collections.abc import Callable, Sequence
@@ -32,7 +32,7 @@ _ALONE = ("rollback", "pause", "resume")
 _FOLLOWING = frozenset({"detach", "quiet"})
 
 
-@click.command(cls=Command, help="Change a service and follow the update.")
+@click.command(cls=Command, help="Update a service and wait for it to converge.")
 @update_options
 @click.argument("name", metavar="SERVICE")
 @pass_settings
@@ -61,8 +61,8 @@ def update(settings: Settings, /, name: str, detach: bool, quiet: bool, **flags:
     )
 
 
-@click.command(cls=Command, help="Set the number of replicas of services.")
-@click.option("-d", "--detach", is_flag=True, help="Exit at once instead of following until it has converged")
+@click.command(cls=Command, help="Scale one or more replicated services.")
+@click.option("-d", "--detach", is_flag=True, help="Exit immediately instead of waiting for the service to converge")
 @click.argument("wanted", metavar="SERVICE=REPLICAS...", nargs=-1, required=True)
 @pass_settings
 def scale(settings: Settings, detach: bool, wanted: Sequence[str]) -> None:
@@ -76,9 +76,9 @@ def scale(settings: Settings, detach: bool, wanted: Sequence[str]) -> None:
     )
 
 
-@click.command(cls=Command, help="Go back to the previous specification of a service.")
-@click.option("-d", "--detach", is_flag=True, help="Exit at once instead of following until it has converged")
-@click.option("-q", "--quiet", is_flag=True, help="Show no progress")
+@click.command(cls=Command, help="Revert a service to its previous configuration.")
+@click.option("-d", "--detach", is_flag=True, help="Exit immediately instead of waiting for the service to converge")
+@click.option("-q", "--quiet", is_flag=True, help="Suppress progress output")
 @click.argument("name", metavar="SERVICE")
 @pass_settings
 def rollback(settings: Settings, detach: bool, quiet: bool, name: str) -> None:
@@ -143,7 +143,7 @@ async def _write(
 
 
 async def _goal(client: ControlClient, service: Service, *, detach: bool, is_rollback: bool = False) -> Goal:
-    """Return what is to be followed. If nothing is, the service's tasks are not asked for: it may have 100,000."""
+    """Return the goal to wait for. With --detach the service's tasks are not listed: there may be 100,000."""
     if detach:
         return Goal(service.id, service.spec.name)
     return await goal_before(client, service.id, service.spec.name, is_rollback=is_rollback)

@@ -1,4 +1,4 @@
-"""Printing tasks, which nodes, services and stacks all can."""
+"""Print a task list, for `node ps`, `service ps` and `stack ps`."""
 
 from pyswarm.cli.commands.shared import echo_list
 from pyswarm.cli.records import TaskList

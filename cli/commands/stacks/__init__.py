@@ -1,1 +1,1 @@
-"""The commands about stacks; what several nouns share lies one folder up."""
+"""Commands for stacks. Code shared with other commands is in the parent package."""

@@ -1,4 +1,4 @@
-"""`pyswarm stack …`."""
+"""`pyswarm stack …`: deploy, list, inspect and remove stacks."""
 
 from collections.abc import Sequence
 
@@ -58,14 +58,16 @@ def stack() -> None:
     pass
 
 
-@stack.command(help="Create or update a stack from Compose files, and follow it until it runs.")
+@stack.command(help="Deploy a new stack or update an existing one from Compose files, and wait for it to converge.")
 @compose_file_option
 @env_file_option
 @prune_option
 @resolve_image_option
 @registry_auth_option
-@click.option("-d", "--detach", is_flag=True, help="Exit at once instead of following until it has converged")
-@click.option("-q", "--quiet", is_flag=True, help="Show no progress")
+@click.option(
+    "-d", "--detach", is_flag=True, help="Exit immediately instead of waiting for the stack's services to converge"
+)
+@click.option("-q", "--quiet", is_flag=True, help="Suppress progress output")
 @click.argument("name", metavar="STACK")
 @pass_settings
 def deploy(
@@ -100,7 +102,7 @@ def list_stacks(settings: Settings, format_: str, quiet: bool) -> None:
     echo_list(stack_rows(run(find())), STACK_COLUMNS, format_=format_, quiet=quiet, id_key="Name")
 
 
-@stack.command(help="List the tasks of a stack.")
+@stack.command(help="List the tasks in the stack.")
 @filter_option
 @format_option
 @quiet_option
@@ -127,7 +129,7 @@ def ps(
     echo_tasks(run(find()), wanted, format_=format_, quiet=quiet, no_trunc=no_trunc, no_resolve=no_resolve)
 
 
-@stack.command("services", help="List the services of a stack.")
+@stack.command("services", help="List the services in the stack.")
 @filter_option
 @format_option
 @quiet_option
@@ -143,10 +145,12 @@ def services_of_stack(settings: Settings, filters: Sequence[str], format_: str, 
     echo_list([service_row(row) for row in run(find())], SERVICE_COLUMNS, format_=format_, quiet=quiet)
 
 
-@stack.command(help="Show what several Compose files come to together, with variables replaced.")
+@stack.command(help="Output the final Compose file, after merging and interpolation.")
 @compose_file_option
 @env_file_option
-@click.option("--skip-interpolation", is_flag=True, help="Leave variables as they are, and check nothing")
+@click.option(
+    "--skip-interpolation", is_flag=True, help="Skip interpolation and validation, and output only the merged file"
+)
 def config(files: Sequence[str], env_files: Sequence[str], skip_interpolation: bool) -> None:
     texts, environment = texts_of(files), environment_with(env_files)
     if not skip_interpolation:
@@ -155,7 +159,7 @@ def config(files: Sequence[str], env_files: Sequence[str], skip_interpolation: b
     echo_document(merged_text(texts, environment=environment_or_none, read_text=reader_beside(files)), end="")
 
 
-@stack.command("rm", help="Remove stacks.")
+@stack.command("rm", help="Remove one or more stacks.")
 @click.option("-d", "--detach/--wait", default=True, show_default=True, help="Do not wait until all tasks have ended")
 @click.argument("names", metavar="STACK...", nargs=-1, required=True)
 @pass_settings
@@ -168,7 +172,7 @@ def remove(settings: Settings, detach: bool, names: Sequence[str]) -> None:
                 try:
                     tell_changes(await client.remove_stack(name))
                 except NotFound:
-                    # As wanted: whoever takes things down need not know whether they are up.
+                    # Not an error: a teardown script need not know whether the stack exists.
                     say(f"Nothing found in stack: {name}")
                 await until_ended(client, tasks, say=say)
 

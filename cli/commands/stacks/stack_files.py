@@ -1,4 +1,4 @@
-"""Reading stack files and what they bring, and telling what became of a stack: for all commands that take a file."""
+"""Read Compose files and the files that they reference, and print a stack's changes. Shared by the stack commands."""
 
 import os
 from collections.abc import Callable, Mapping, Sequence
@@ -18,28 +18,28 @@ _PROGRESSIVE = {"created": "Creating", "updated": "Updating", "removed": "Removi
 
 
 def compose_file_option(command: Callable[..., Any]) -> Callable[..., Any]:
-    text = "Compose file, `-` for stdin"
+    text = "Path to a Compose file, or `-` to read from stdin"
     return click.option("-c", "--compose-file", "files", multiple=True, required=True, metavar="FILE", help=text)(
         command
     )
 
 
 def env_file_option(command: Callable[..., Any]) -> Callable[..., Any]:
-    text = "Read values for the files' variables, as from `.env`; those of the environment come first"
+    text = "Read variables for interpolation from a file like `.env`; the environment takes precedence"
     return click.option("--env-file", "env_files", multiple=True, metavar="FILE", help=text)(command)
 
 
 def prune_option(command: Callable[..., Any]) -> Callable[..., Any]:
-    return click.option("--prune", is_flag=True, help="Remove services that the files do not have any more")(command)
+    return click.option("--prune", is_flag=True, help="Prune services that are no longer referenced")(command)
 
 
 def read_stack(files: Sequence[str], name: str, environment: Mapping[str, str]) -> StackFile:
-    """Return what the files say, and tell their warnings. Raises InvalidStackFile, InvalidArgument, OSError."""
+    """Parse the files and print their warnings. Raises InvalidStackFile, InvalidArgument, OSError."""
     return parse_texts(texts_of(files), files, name, environment)
 
 
 def environment_with(env_files: Sequence[str]) -> Mapping[str, str]:
-    """Return what variables stand for: the later file counts, and this process's environment before all.
+    """Return the variables for interpolation. Later files override earlier ones, and the environment overrides all.
 
     Raises InvalidStackFile, OSError.
     """
@@ -65,7 +65,7 @@ def parse_texts(
 
 
 def reader_beside(files: Sequence[str]) -> Callable[[str], str]:
-    """Return what reads the files that stack files name."""
+    """Return a function that reads the files that the Compose files reference."""
     folder = _folder(files)
     return lambda file: text_of(str(folder / Path(file).expanduser()))
 
@@ -76,7 +76,7 @@ def texts_of(files: Sequence[str]) -> list[tuple[str, str]]:
 
 
 def payloads_of(parsed: StackFile, files: Sequence[str]) -> tuple[list[SecretSpec], list[ConfigSpec]]:
-    """Return the secrets and configs that the files bring. Raises InvalidStackFile."""
+    """Return the secrets and configs that the files define. Raises InvalidStackFile."""
     secrets = [SecretSpec(d.name, d.labels, _content(d, files), d.template_driver) for d in parsed.secrets]
     configs = [ConfigSpec(d.name, d.labels, _content(d, files), d.template_driver) for d in parsed.configs]
     return secrets, configs
@@ -88,7 +88,7 @@ def tell_changes(changes: Sequence[StackChange]) -> None:
             click.echo(f"{_PROGRESSIVE[change.action]} {change.kind} {change.name}")
         elif change.action == "kept":
             click.echo(f"{change.kind.title()} {change.name} is kept: others use it")
-        elif change.kind != "network":  # one that is there is never changed
+        elif change.kind != "network":  # an existing network is never changed
             click.echo(f"{change.kind.title()} {change.name} is {change.action}")
 
 
@@ -101,14 +101,14 @@ def _text(file: str) -> tuple[str, str]:
 
 
 def _folder(files: Sequence[str]) -> Path:
-    """Return the folder from which paths in the stack file count: that of the first file."""
+    """Return the base folder for relative paths in the Compose files: that of the first file."""
     return Path.cwd() if files[0] == "-" else Path(files[0]).parent
 
 
 def _content(data: StackData, files: Sequence[str]) -> bytes:
-    """Return what a secret or config of the stack holds; a relative path counts from the first Compose file.
+    """Return the content of a stack's secret or config. A relative path is resolved from the first Compose file.
 
-    Raises InvalidStackFile, which names the place in the stack file.
+    Raises InvalidStackFile with the location in the Compose file.
     """
     if data.content is not None:
         return data.content

@@ -1,7 +1,7 @@
-"""Fit what a stack file says of networks to the cluster, before it is deployed or planned.
+"""Adapt a Compose file's networks to what the cluster supports, before a deploy or a plan.
 
-A file that says nothing of networks ran before there were any, and on every node. What it only implies is left out
-where that would keep its tasks from a node.
+A file that declares no networks ran on every node before networks were supported. Its implicit default network is left
+out if it would keep tasks off a node.
 """
 
 from asyncio import sleep
@@ -23,17 +23,17 @@ from pyswarm.proto.model.states import NodeState
 
 LOOKS_MAX = 25
 _LOOK_SECONDS = 0.2
-"""Together, how long a node may take from joining to its first session, in which it says what it carries."""
+"""With POLLS_MAX: how long a node may take from joining to its first session, where it reports overlay support."""
 
 _NODES_NAMED = 5
 _UPGRADING = "not all managers run a version with networks yet"
 
 
 async def fitted_to_cluster(client: ControlClient, parsed: StackFile, rows: Sequence[ServiceRow]) -> StackFile:
-    """Return the stack as this cluster can have it; `rows` are its services as they are.
+    """Return the stack, adapted to this cluster; `rows` are its current services.
 
-    Raises FailedPrecondition when it names networks while managers are upgraded, NotFound for an external network that
-    is not there.
+    Raises FailedPrecondition if it declares networks while the managers are being upgraded, and NotFound for a missing
+    external network.
     """
     stored = await NetworksClient.beside(client).networks()
     if stored.awaits_upgrade:
@@ -71,7 +71,7 @@ def leaves_networks(services: Sequence[ServiceSpec], rows: Sequence[ServiceRow])
 
 
 async def _nodes_without_overlay(client: ControlClient) -> list[Node]:
-    """Return those that are not down. One that has only just joined is given time to say what it carries."""
+    """Return the nodes without overlay support that are not down. A node that just joined gets time to report."""
     looks = 1
     while True:
         lacking = [node for node in await client.nodes() if node.status.state is not NodeState.DOWN and _lack_of(node)]
@@ -86,7 +86,7 @@ def _is_unheard(node: Node) -> bool:
 
 
 def _lack_of(node: Node) -> str:
-    """Return why a node carries no overlay network, "" if it does."""
+    """Return why a node has no overlay support, or "" if it has."""
     host, path = node.description.hostname or node.id, node.description.data_path
     if path is None:
         return f"{host} has not been heard yet" if _is_unheard(node) else f"{host} runs a version without networks"
@@ -100,11 +100,14 @@ def _fitted_to_nodes(parsed: StackFile, lacking: Sequence[Node], rows: Sequence[
     apart = {spec.name for spec in placed if spec.task_template.networks[0].network_name not in BUILT_IN}
     if apart:
         say(
-            f"Warning: network {parsed.networks[0].name} is left out, so the services do not find each other by name: "
-            f"{_lacks_of(lacking)}. Upgrade, mend or remove such nodes and deploy again; with "
-            "`networks: {default: {}}` in the file the stack has the network, and runs on the other nodes alone."
+            (
+                f"Warning: network {parsed.networks[0].name} is left out, so the services do not find each other "
+                f"by name: {_lacks_of(lacking)}. Upgrade, repair or remove such nodes and deploy again; with "
+                f"`networks: {{default: {{}}}}` in the file the stack has the network, and runs on the other "
+                "nodes alone."
+            )
         )
-    # `host` and `none` ask for no tunnel, only for an agent that knows them.
+    # `host` and `none` need no tunnel, only an agent that supports them.
     old, having = [node for node in lacking if node.description.data_path is None], _having_networks(rows)
     if old and (modes := [s.name for s in placed if s.name not in apart and s.name.casefold() not in having]):
         say(f"Warning: network_mode is ignored for {', '.join(modes)}: {_lacks_of(old)}. Upgrade, and deploy again.")
@@ -122,7 +125,7 @@ def _having_networks(rows: Sequence[ServiceRow]) -> set[str]:
 
 
 def _without_networks(parsed: StackFile, names: Collection[str]) -> StackFile:
-    """Return the stack without networks of its own, and these of its services on none."""
+    """Return the stack without its own networks, and with the named services on no network."""
     services = tuple(
         replace(spec, task_template=replace(spec.task_template, networks=())) if spec.name in names else spec
         for spec in parsed.services

@@ -32,7 +32,10 @@ from pyswarm.proto.v1 import control_pb2 as pb
 
 
 @click.command(
-    cls=Command, help="Show what a deploy would create, change and stop, and where tasks would go, without doing it."
+    cls=Command,
+    help=(
+        "Show what a deploy would create, update and stop, and where tasks would be placed, without changing anything."
+    ),
 )
 @compose_file_option
 @env_file_option
@@ -80,9 +83,11 @@ def plan(
         click.echo(plan_text(found))
 
 
-@click.command(cls=Command, help="Make a stack what it was before its last deploy, and follow it until it runs.")
-@click.option("-d", "--detach", is_flag=True, help="Exit at once instead of following until it has converged")
-@click.option("-q", "--quiet", is_flag=True, help="Show no progress")
+@click.command(cls=Command, help="Revert a stack to its state before the last deploy, and wait for it to converge.")
+@click.option(
+    "-d", "--detach", is_flag=True, help="Exit immediately instead of waiting for the stack's services to converge"
+)
+@click.option("-q", "--quiet", is_flag=True, help="Suppress progress output")
 @click.argument("name", metavar="STACK")
 @pass_settings
 def rollback(settings: Settings, detach: bool, quiet: bool, name: str) -> None:

@@ -1,6 +1,6 @@
-"""Fit what a stack file asks for beyond ordinary containers to what the nodes allow, before it is deployed or planned.
+"""Adapt the privileges that a Compose file requests to the node policies, before a deploy or a plan.
 
-Only keys that were once ignored are ever left out (`proto/codec.once_ignored.py`); the leader says which.
+Only keys that earlier versions ignored can be left out (`proto/codec/once_ignored.py`); the leader decides which.
 """
 
 from msgspec.structs import replace
@@ -15,7 +15,7 @@ from pyswarm.proto.model.spec import ServiceSpec
 
 
 async def fitted_to_allowances(client: ControlClient, parsed: StackFile) -> StackFile:
-    """Return the stack without what would keep a service from every node, and warn of that. Raises SwarmError."""
+    """Drop the keys that would keep a service off every node, and warn about them. Raises SwarmError."""
     wishes = {spec.name: tuple(parts_of(spec.task_template.container_spec)) for spec in parsed.services}
     asking = [spec for spec in parsed.services if wishes[spec.name]]
     if not asking:
@@ -25,7 +25,7 @@ async def fitted_to_allowances(client: ControlClient, parsed: StackFile) -> Stac
     except SwarmError:
         if any(node.description.allowance is not None for node in await client.nodes()):
             raise
-        # The leader is of a version that knows neither the question nor the keys.
+        # The leader's version supports neither this call nor the keys.
         keys = {spec.name: wishes[spec.name] for spec in asking}
         warnings = [
             f"service {name} runs without {', '.join(left_out)}: upgrade all managers, then deploy again."
