@@ -1,16 +1,16 @@
-"""The protocol: what two rooms must agree on. Imports no room.
+"""The protocol between pyswarm's components. It imports none of them.
 
-Wire messages (`v1`), the frozen object model (`model`), pure translations (`codec`), the edge of
-gRPC (`rpc`), and the single doors to wall time (`clock`), randomness (`entropy`) and logging (`log`).
-What only one room needs does not belong here.
+It holds the wire messages (`v1`), the frozen object model (`model`), the conversion between the two (`codec`) and the
+gRPC transport (`rpc`). Other shared code belongs in `common`, and code that one component needs belongs in that
+component.
 """
 
 import os
 import sys
 from typing import Final
 
-# TLS 1.3 only. Python gRPC cannot set a least version, but its list of TLS 1.2 suites can be one that needs an RSA
-# certificate: ours are all ECDSA, so no 1.2 handshake finds a shared cipher. gRPC reads this when it is imported.
+# TLS 1.3 only. Python gRPC cannot set a minimum version, so its TLS 1.2 cipher list is set to one suite that needs an
+# RSA certificate. Ours are all ECDSA, so no 1.2 handshake finds a shared cipher. gRPC reads this on import.
 _NO_SUITE_OF_TLS_1_2: Final = "AES128-GCM-SHA256"
 
 IS_TLS_1_3_ONLY: Final = (
@@ -20,6 +20,6 @@ IS_TLS_1_3_ONLY: Final = (
 
 os.environ["GRPC_SSL_CIPHER_SUITES"] = _NO_SUITE_OF_TLS_1_2
 
-# What a failed call needs to say reaches its caller as an error; a terminal is no place for the core's remarks.
-# Daemons that serve TLS read those instead (rpc/core_log.py).
+# Keep gRPC core's log off the terminal: a failed call reports its cause as an error. Daemons that serve TLS capture
+# that log instead (rpc/core_log.py).
 os.environ.setdefault("GRPC_VERBOSITY", "ERROR")

@@ -1,7 +1,7 @@
-"""The tasks that a node's agent has accepted, as the command line reads them from the agent's journal.
+"""Read the tasks that a node's agent has accepted from the agent's journal, for the CLI.
 
-It reads what tells whether a container is still to come, and passes over the rest of each line. The journal is written
-by `worker/agent/journal.py`, which describes it.
+Only the fields that show whether a container is still pending are decoded. `worker/agent/journal.py` writes the journal
+and describes its format.
 """
 
 from contextlib import suppress
@@ -24,12 +24,12 @@ class AcceptedTask(Struct, frozen=True):
 
     @property
     def name(self) -> str:
-        """What its container is called."""
+        """The name of the task's container."""
         return f"{self.service_name}.{self.task.slot or self.task.node_id}.{self.task.id}"
 
     @property
     def is_coming(self) -> bool:
-        """Whether it is meant to run, and has not got so far."""
+        """Whether the task should run but has not started yet."""
         return self.status.state < TaskState.RUNNING and self.task.desired_state <= TaskState.COMPLETE
 
 

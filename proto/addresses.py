@@ -1,4 +1,4 @@
-"""Which of this machine's addresses other nodes shall use."""
+"""Choose the advertise and listen addresses from this machine's network interfaces."""
 
 import array
 import fcntl
@@ -80,7 +80,7 @@ def machine_addresses() -> list[InterfaceAddress]:
 
 
 def candidates_of(addresses: Sequence[InterfaceAddress]) -> list[InterfaceAddress]:
-    """Return those at which other nodes may reach this one."""
+    """Return the addresses at which other nodes may be able to reach this one."""
     return [each for each in addresses if _is_candidate(each)]
 
 
@@ -106,7 +106,7 @@ def _named(wanted: str, addresses: Sequence[InterfaceAddress]) -> str:
 
 
 def _checked(wanted: str, candidates: str) -> str:
-    """Return the address in `wanted`, which may name the one port that there is."""
+    """Return the address in `wanted`. A port is allowed only if it is the cluster's port."""
     host, colon, port = wanted.rpartition(":")
     if not colon or (":" in host.strip("[]") and not host.startswith("[")):
         host, port = wanted, str(API_PORT)

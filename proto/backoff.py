@@ -1,4 +1,4 @@
-"""Exponential backoff with full jitter (pure: the random draw is handed in)."""
+"""Exponential backoff with equal jitter (pure: the caller supplies the random number)."""
 
 from dataclasses import dataclass
 

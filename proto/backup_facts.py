@@ -1,10 +1,10 @@
-"""What a backup says of itself. Apart from backup_file.py: a client that makes no backup needs no cryptography."""
+"""Backup metadata. Separate from backup_file.py so that clients that make no backup do not import cryptography."""
 
 from msgspec import Struct
 
 
 class BackupFacts(Struct, frozen=True):
-    """What a backup is of: `version` is the store's, `created_at` in seconds since the epoch."""
+    """`version` is the store's version; `created_at` is in seconds since the epoch."""
 
     cluster_id: str
     version: int

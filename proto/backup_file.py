@@ -1,10 +1,10 @@
-"""A backup of a cluster in one file, sealed under a key that only the operator has.
+"""The cluster backup file format, encrypted with a key that only the operator has.
 
     file  = magic, version, salt, frame*
-    frame = length, AES-256-GCM(kind byte, content): the facts, pieces of the store, and an end that counts them
+    frame = length, AES-256-GCM(kind byte, content): metadata, chunks of the store, and an end frame that counts them
 
-The key of a file is made from the operator's key and the file's salt, so one operator's key may seal many backups.
-Frames are numbered and authenticated together with the preamble: a file that was cut, mixed or altered does not open.
+Each file's key is derived from the operator's key and the file's salt, so one key can encrypt many backups. Frames are
+numbered and authenticated with the preamble, so a truncated, spliced or altered file is rejected.
 """
 
 import base64
@@ -38,7 +38,7 @@ _FACTS, _PIECE, _END = b"F", b"P", b"E"
 
 
 class BackupUnreadable(InvalidArgument):
-    """The file is no backup, is damaged, or was sealed under another key."""
+    """The file is not a backup, is damaged, or was encrypted with another key."""
 
     remedy = "Use a file that `pyswarm backup` wrote whole, with the key that belongs to it."
 
@@ -62,12 +62,12 @@ def parse_key(text: str) -> bytes:
 
 
 class BackupWriter:
-    """Writes one backup aside; it gets its name in `finish`, whole and synced, or is removed in `abort`."""
+    """Writes a backup to a temporary file, which `finish` syncs and renames, and `abort` removes."""
 
     def __init__(self, path: Path, key: bytes, facts: BackupFacts, entropy: Entropy = SYSTEM_ENTROPY) -> None:
         """Raises OSError."""
         self._path = path
-        # Of its own, so that two backups of one name do not write into each other.
+        # A random name, so that two concurrent backups to one path do not write into the same file.
         self._aside = path.with_name(f"{path.name}.{entropy.bytes(4).hex()}.part")
         salt = entropy.bytes(_SALT_BYTES)
         self._preamble = _PREAMBLE.pack(_MAGIC, _VERSION, salt)
@@ -79,11 +79,11 @@ class BackupWriter:
         self._add(_FACTS + msgspec.msgpack.encode(facts))
 
     def add(self, piece: bytes) -> None:
-        """Write a piece of the store. Raises OSError."""
+        """Write a chunk of the store. Raises OSError."""
         self._add(_PIECE + piece)
 
     def finish(self) -> int:
-        """Bring the backup to the disk and give it its name; return its size in bytes. Raises OSError."""
+        """Sync the backup and rename it into place; return its size in bytes. Raises OSError."""
         self._add(_END + self._number.to_bytes(8, "big"))
         self._file.flush()
         os.fsync(self._file.fileno())
@@ -94,7 +94,7 @@ class BackupWriter:
         return size
 
     def abort(self) -> None:
-        with contextlib.suppress(OSError):  # a full disk refuses what is left to write once more
+        with contextlib.suppress(OSError):  # on a full disk, flushing the buffer fails again
             self._file.close()
         self._aside.unlink(missing_ok=True)
 
@@ -109,7 +109,7 @@ class BackupReader:
     """Reads one backup; use it in a `with`."""
 
     def __init__(self, path: Path, key: bytes) -> None:
-        """Raises OSError, and BackupUnreadable when the file is no backup or the key is not its own."""
+        """Raises OSError, and BackupUnreadable if the file is not a backup or the key is wrong."""
         self._path = path
         self._file: BinaryIO = path.open("rb")
         try:
@@ -127,11 +127,11 @@ class BackupReader:
             raise
 
     def pieces(self) -> Iterator[bytes]:
-        """Yield the store's pieces. Raises BackupUnreadable at the first that is wrong, and when the end is missing."""
+        """Yield the store's chunks. Raises BackupUnreadable at the first bad one, or if the end frame is missing."""
         while not (frame := self._next()).startswith(_END):
             yield frame[1:]
         if frame[1:] != (self._number - 1).to_bytes(8, "big"):
-            raise BackupUnreadable(f"{self._path}: its end does not count its pieces")
+            raise BackupUnreadable(f"{self._path}: its end frame has the wrong chunk count")
 
     def __enter__(self) -> "BackupReader":
         return self

@@ -1,8 +1,7 @@
-"""Write a node's certificates so that a crash never leaves a key beside another key's certificate.
+"""Replace a node's certificate files atomically, so that a crash never pairs a key with another key's certificate.
 
-The directory `certificates` is replaced whole: a new one is written aside, synced and exchanged by renames. Between
-the two renames the old one is called `certificates.old`: readers look there too (rpc/tls.py), and after a crash
-`recover` puts it back.
+A new `certificates` directory is written under a temporary name, synced, and swapped in with two renames. Between them
+the old one is called `certificates.old`: readers check there too (rpc/tls.py), and after a crash `recover` restores it.
 """
 
 import os
@@ -27,7 +26,7 @@ def write_certificates(directory: Path, *, root_pem: str, certificate_pem: str, 
 
 
 def replace_certificates(directory: Path, fresh: Path) -> None:
-    """Put `fresh` in the place of `directory`."""
+    """Replace `directory` with `fresh`."""
     old = directory.with_name(directory.name + ".old")
     shutil.rmtree(old, ignore_errors=True)
     if directory.exists():
@@ -38,7 +37,7 @@ def replace_certificates(directory: Path, fresh: Path) -> None:
 
 
 def recover(directory: Path) -> None:
-    """Undo an exchange that a crash cut in two."""
+    """Roll back a replacement that a crash interrupted."""
     old = directory.with_name(directory.name + ".old")
     if old.exists() and not directory.exists():
         old.rename(directory)

@@ -1,6 +1,6 @@
-"""The one door to wall and monotonic time, so that tests and the simulator can hand in their own.
+"""The only source of wall and monotonic time, so that tests and the simulator can inject their own clock.
 
-Decisions never import this: the edge reads the clock and hands `now` in.
+Pure decision code never imports this: its caller reads the clock and passes `now`.
 """
 
 import time
@@ -10,7 +10,7 @@ JUMP_SECONDS: Final = 2.0
 """A smaller step of the wall clock is not a jump."""
 
 RECHECK_SECONDS: Final = 5.0
-"""The longest sleep of whoever waits for a moment of wall time: timers do not notice that the clock is set."""
+"""The longest sleep while waiting for a wall-clock time, because timers do not notice when the clock is set."""
 
 
 class Clock(Protocol):
@@ -22,7 +22,7 @@ class Clock(Protocol):
 
 
 class SystemClock:
-    # The functions themselves: consensus looks at the time a dozen times for each write.
+    # No wrapper methods: Raft reads the clock a dozen times per write.
     now = staticmethod(time.time)
     monotonic = staticmethod(time.monotonic)
 
@@ -36,7 +36,7 @@ def wall_offset(clock: Clock) -> float:
 
 
 class JumpDetector:
-    """Notices that the wall clock was set, or that the machine was suspended."""
+    """Detects that the wall clock was set, or that the machine was suspended."""
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock

@@ -1,7 +1,7 @@
-"""Find the container of this node that a reference means, for the command line and Docker's API alike.
+"""Resolve a name or id to a container on this node, for both the CLI and the Docker API.
 
-The node's own containers settle almost every reference. The managers are asked only when none matches, or when a slot
-has no running container here, because its current task may be on another node.
+The local container list resolves almost every reference. The managers are queried only when nothing matches, or when a
+slot has no running container here, because its current task may be on another node.
 """
 
 import asyncio
@@ -84,5 +84,5 @@ async def _ask_managers(reference: str, find_task: FindTask) -> "TaskMatch | Non
     except InvalidArgument:
         raise
     except (SwarmError, TimeoutError):
-        # There is no cluster or no quorum, or workers may not list tasks: what this node knows has to do.
+        # There is no cluster or no quorum, or workers may not list tasks: fall back to the local match.
         return None

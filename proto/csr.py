@@ -1,4 +1,7 @@
-"""Make a node's key, the request to have it signed, and judge what came back. The private key never leaves the node."""
+"""Create a node's key and certificate signing request (CSR), and verify the issued certificate.
+
+The private key never leaves the node.
+"""
 
 from cryptography import x509
 from cryptography.exceptions import InvalidSignature
@@ -8,7 +11,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from pyswarm.proto.errors import Internal
 
 _RENEWAL = b"pyswarm: renew the certificate of this key\n"
-"""Comes before what is signed, so that no signature that was made for something else serves for this."""
+"""Domain separation prefix, so that a signature made for another purpose is not valid for a renewal."""
 
 
 def make_csr() -> tuple[str, str]:
@@ -29,7 +32,7 @@ def vouch(csr_pem: str, key_pem: bytes) -> bytes:
 
 
 def is_vouched_for(csr_pem: str, signature: bytes, certificate: x509.Certificate) -> bool:
-    """Whether `signature` is what `vouch` makes with the key of `certificate`."""
+    """Whether `signature` was made by `sign_renewal` with the key of `certificate`."""
     key = certificate.public_key()
     if not isinstance(key, ec.EllipticCurvePublicKey):
         return False
@@ -43,7 +46,7 @@ def is_vouched_for(csr_pem: str, signature: bytes, certificate: x509.Certificate
 def check_issued(certificate_pem: str, *, key_pem: str, root_pem: str) -> None:
     """Raise Internal unless the certificate is for this key and signed by one of the roots.
 
-    A node that put anything else in place would lock itself out of its cluster.
+    Installing any other certificate would lock the node out of its cluster.
     """
     try:
         certificate = x509.load_pem_x509_certificate(certificate_pem.encode())

@@ -1,4 +1,4 @@
-"""What `init` and `join` are told about containers' packets between nodes, checked before anything is made."""
+"""Validate the data path and address pool flags of `init` and `join` before anything is created."""
 
 import ipaddress
 import socket
@@ -12,7 +12,7 @@ _REMEDY = "Give --data-path-addr an address at which the other nodes reach this 
 
 
 def data_path_address(wanted: str, addresses: Sequence[InterfaceAddress]) -> dict[str, str]:
-    """Return what pyswarmd is told of `--data-path-addr`: an address, or a link's name. Raises InvalidArgument."""
+    """Return pyswarmd's request fields for `--data-path-addr` (an address or interface). Raises InvalidArgument."""
     if not wanted:
         return {}
     if wanted.count(":") == 1 and all(each.interface != wanted for each in addresses):
@@ -22,19 +22,19 @@ def data_path_address(wanted: str, addresses: Sequence[InterfaceAddress]) -> dic
     address = ipaddress.ip_address(listen_address(wanted, addresses))
     if address.is_unspecified or address.is_multicast or address.is_loopback or address.is_link_local:
         raise InvalidArgument(f"{address} is no address for packets between nodes", remedy=_REMEDY)
-    # Unlike the advertised one it cannot be a router's: tunnels send from it.
+    # Unlike the advertise address, this cannot be a NAT router's: it is the tunnels' source address.
     if not (any(each.address == str(address) for each in addresses) if address.version == 4 else _has(str(address))):
         raise InvalidArgument(f"this machine has no address {address}", remedy=_REMEDY)
     return {"data_path_addr": str(address)}
 
 
 def network_settings(pools: Sequence[str], *, mask_length: int | None, port: int | None) -> dict[str, Any]:
-    """Return what pyswarmd is told of the flags that a cluster is born with. Raises InvalidArgument."""
+    """Return pyswarmd's request fields for the network flags of `init`. Raises InvalidArgument."""
     listed = tuple(each.strip() for pool in pools for each in pool.split(","))
     said = {"default_addr_pools": listed, "subnet_size": mask_length, "data_path_port": port}
     said = {name: value for name, value in said.items() if value}
     if said:
-        # Only now: the model takes longer to import than all else that these commands need.
+        # Imported lazily: the model takes longer to import than everything else these commands need.
         from pyswarm.proto.codec.validate import validate_cluster_spec
         from pyswarm.proto.model.spec import ClusterSpec
 

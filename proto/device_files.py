@@ -1,7 +1,6 @@
-"""Read which devices a node offers by name: /etc/cdi, /var/run/cdi and /dev/nvidia*, all below its root. Blocking.
+"""Discover a node's CDI devices from /etc/cdi, /var/run/cdi and /dev/nvidia* below its root. Blocking.
 
-They are read whenever somebody asks, so a driver that was installed needs no restart of the runtime. What the files
-mean is `codec/cdi.py`'s to say.
+The files are read on every request, so installing a driver needs no restart of the runtime. `codec/cdi.py` parses them.
 """
 
 import json
@@ -16,18 +15,18 @@ from pyswarm.proto.log import get_logger
 log = get_logger(__name__)
 
 _FOLDERS = ("etc/cdi", "var/run/cdi")
-"""Of two devices with one name, that of the later folder counts."""
+"""If two devices have the same name, the later folder wins."""
 
 
 def offered_devices(root: Path) -> list[Offered]:
-    """Return the devices by all their names. A specification that cannot be read is logged and passed over."""
+    """Return the devices under all their names. An unreadable specification is logged and skipped."""
     found: dict[str, Offered] = {}
     for file in (file for folder in _FOLDERS for file in sorted((root / folder).glob("*"))):
         if file.suffix in (".json", ".yaml"):
             try:
                 found |= {device.full_name: device for device in offered_in(_document(file))}
             except (OSError, ValueError, RecursionError) as error:
-                log.warning("passing over a CDI specification", file=str(file), error=error)
+                log.warning("skipping an unreadable CDI specification", file=str(file), error=error)
     dev = root / "dev"
     plain = plain_nvidia(str(dev), os.listdir(dev) if dev.is_dir() else (), _uuids(root))
     described = {device.kind for device in found.values()}
@@ -46,7 +45,7 @@ def _document(file: Path) -> Any:
 
 
 def _uuids(root: Path) -> dict[int, str]:
-    """Return what NVIDIA's driver calls its GPUs, by their minor numbers."""
+    """Return the UUIDs of NVIDIA GPUs by minor number."""
     found = {}
     for file in (root / "proc/driver/nvidia/gpus").glob("*/information"):
         text = file.read_text(errors="replace")

@@ -1,7 +1,8 @@
-"""What pyswarmd and `pyswarm-engine` agree on: the listening sockets, and what the engine is told of `config.toml`.
+"""Socket handover between pyswarmd and `pyswarm-engine`, and the engine's part of `config.toml`.
 
-Both hold the sockets, so that either can be killed: clients wait in the backlog for the next engine, and the next
-pyswarmd calls for them at the `DOOR` (docs/reference/seams.md). Standard library only: pyswarmd is to stay small.
+Both processes hold the listening sockets, so either can be killed: clients wait in the backlog for the next engine, and
+the next pyswarmd fetches the sockets over the `HANDOVER` socket (docs/reference/seams.md). Standard library only, to
+keep pyswarmd small.
 """
 
 import json
@@ -18,13 +19,13 @@ TCP: Final = "tcp"
 DOOR: Final = "door"
 
 FIRST_DESCRIPTOR: Final = 3
-"""Of those that a process is started with: sd_listen_fds(3)."""
+"""The first inherited socket descriptor, as in sd_listen_fds(3)."""
 
 SETTINGS_VARIABLE: Final = "PYSWARM_ENGINE_SETTINGS"
 
 CLIENT_UNIT: Final = "docker-client"
 SERVER_UNIT: Final = "docker-server"
-"""The organizational units of what the cluster's CA issues for this API. No node's role has these names."""
+"""The organizational units of Docker API certificates issued by the cluster's CA. They differ from all node roles."""
 
 _MESSAGE_BYTES_MAX: Final = 1 << 16
 
@@ -46,7 +47,7 @@ class EngineSettings:
 
     @classmethod
     def of(cls, told: Mapping[str, object]) -> "EngineSettings":
-        """What another release knows besides is left out."""
+        """Build the settings, ignoring keys that only another release knows."""
         return cls(**{each.name: told[each.name] for each in fields(cls) if each.name in told})  # type: ignore[arg-type]
 
 
@@ -71,7 +72,7 @@ def take_over(giver: socket.socket) -> tuple[dict[str, socket.socket], EngineSet
 
 
 def is_mounted(file: Path) -> bool:
-    """Whether the file is bind-mounted in some container, which would be left with a dead one if it were made anew."""
+    """Whether the file is bind-mounted in a container, which would keep a dead socket if the file were recreated."""
     whole = os.fsencode(file.resolve()).replace(b" ", rb"\040")
     seen = set()
     for process in Path("/proc").glob("[0-9]*"):

@@ -1,4 +1,4 @@
-"""The one door to randomness: ids, secrets, jitter. Tests hand in a seeded source."""
+"""The only source of randomness: ids, secrets and jitter. Tests inject a seeded source."""
 
 import random
 import secrets
@@ -7,7 +7,7 @@ from typing import Protocol
 _ALPHABET = "0123456789abcdefghijklmnopqrstuvwxyz"
 _DIGIT_OF_BYTE = (_ALPHABET * 8).encode()[:256]
 _BEYOND = bytes(range(256 - 256 % len(_ALPHABET), 256))
-"""Bytes that stand for no digit: the first ones of the alphabet would be drawn more often."""
+"""Bytes that are discarded to avoid modulo bias towards the first digits."""
 
 ID_LENGTH = 25
 """Characters of an object id: base 36, about 129 bits (SwarmKit identity/randomid.go)."""
@@ -35,7 +35,7 @@ def encode_base36(number: int, length: int) -> str:
 
 class SystemEntropy:
     def new_id(self) -> str:
-        # Digit by digit: to divide one large number costs as much as all else that is done to create an object.
+        # Digit by digit: dividing one large number would cost as much as the rest of creating an object.
         digits = b""
         while len(digits) < ID_LENGTH:
             digits = secrets.token_bytes(ID_LENGTH + 7).translate(_DIGIT_OF_BYTE, _BEYOND)

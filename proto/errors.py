@@ -1,7 +1,7 @@
-"""Errors that reach people: what happened, and the remedy.
+"""User-facing errors: each has a message, a stable code and a remedy.
 
-Every error that crosses a room is a `SwarmError`. `proto/codec/errors.py` carries it over gRPC (status,
-code, remedy) and makes the same class again on the other side, so that the command line can print both.
+Every error that crosses a component boundary is a `SwarmError`. `proto/codec/errors.py` sends it over gRPC (status,
+code, remedy) and rebuilds the same class on the other side, so that the CLI can print message and remedy.
 
     SwarmError
       InvalidArgument      the request can never work as it is            exit 1
@@ -10,26 +10,26 @@ code, remedy) and makes the same class again on the other side, so that the comm
       NotFound             no such service, node, task, image, container
       AlreadyExists        a name or port that is taken
       OutOfSequence        the object changed since the caller read it
-      FailedPrecondition   right request, wrong moment or place
-        NotLeader          this manager does not lead (`leader` names who does, if known)
+      FailedPrecondition   a valid request at the wrong time or on the wrong node
+        NotLeader          this manager is not the leader (`leader` names the leader, if known)
         NotAManager
-        NodeRemoved        this node was removed from the cluster, or the one that was asked about
-        Locked             what opens this manager's state is wrapped, and its unlock key was not given
+        NodeRemoved        this node, or the one in the request, was removed from the cluster
+        Locked             this manager's state key is encrypted, and the unlock key was not given
       Unavailable          no quorum, unreachable, shutting down: may work later
         NoLeader           nothing was done
         Unreachable        the peer did not answer at all
-      OutcomeUnknown       a write may or may not have been committed
+        OutcomeUnknown     a write may or may not have been committed
       PermissionDenied     the certificate's role does not allow it
         JoinTokenInvalid
       ResourceExhausted    disk, memory, ports
-      Internal             a fault of ours
-        WrongDigest        a part of an image is not what its digest says
+      Internal             a bug in pyswarm
+        WrongDigest        an image blob does not match its digest
 """
 
 from typing import ClassVar, Final
 
 MANAGER_ANEW: Final = "On another manager: `pyswarm node demote` and then `pyswarm node promote` this node."
-"""What helps a manager with a certificate or state of no use: it forgets both when it is demoted."""
+"""The remedy for a manager with an unusable certificate or state: demotion discards both."""
 
 STATE_ANEW: Final = f"{MANAGER_ANEW} Where they have no majority, restore a backup."
 
@@ -39,13 +39,13 @@ CLOCKS: Final = (
 )
 
 MAKE_ROOM: Final = (
-    "Make room on that node's disk: `pyswarm system df` there shows what pyswarm takes up, and `pyswarm system prune` "
-    "removes what nothing uses."
+    "Free disk space on that node: `pyswarm system df` there shows what pyswarm takes up, and `pyswarm "
+    "system prune` removes what nothing uses."
 )
 
 
 class SwarmError(Exception):
-    """`code` is stable and machine-readable; `remedy` is one sentence telling the operator what to do."""
+    """`code` is stable and machine-readable; `remedy` is one sentence on what the operator should do."""
 
     code: ClassVar[str] = "internal"
     remedy: str = ""
@@ -67,7 +67,7 @@ LINES_MAX: Final = 40
 
 
 class InvalidArgument(SwarmError):
-    """The message may hold what is refused, however long that is: the middle of a long line is left out."""
+    """The message may quote input of any length, so long lines are shortened in the middle."""
 
     code = "invalid-argument"
 
@@ -103,7 +103,7 @@ class AlreadyExists(SwarmError):
 
 class OutOfSequence(SwarmError):
     code = "out-of-sequence"
-    remedy = "Somebody changed it since you read it: read it again and repeat your change."
+    remedy = "It was changed since you read it: read it again and repeat your change."
 
 
 class FailedPrecondition(SwarmError):
@@ -111,7 +111,7 @@ class FailedPrecondition(SwarmError):
 
 
 class VersionTooOld(FailedPrecondition):
-    """What happened since that version is not remembered any more."""
+    """The changes since that version are no longer retained."""
 
     code = "version-too-old"
     remedy = "List again, and watch from the version of that list."
@@ -156,17 +156,17 @@ class NoLeader(Unavailable):
 
 
 class Unreachable(Unavailable):
-    """The peer itself could not be asked: nothing reached it, or nothing came back."""
+    """The peer was unreachable: the request did not arrive, or no response came back."""
 
     code = "unreachable"
 
     was_sent = True
-    """Whether the peer may have got the request, and served it: False only when that is certain not to be so."""
+    """Whether the peer may have received and executed the request. False only if it certainly did not."""
 
 
 class OutcomeUnknown(Unavailable):
     code = "outcome-unknown"
-    remedy = "The write may have been committed. Look before you repeat it."
+    remedy = "The write may have been committed. Check the current state before you repeat it."
 
 
 class PermissionDenied(SwarmError):
@@ -188,7 +188,7 @@ class Internal(SwarmError):
 
 
 class WrongDigest(Internal):
-    """Bytes that are not what they were said to be."""
+    """Content does not match its digest."""
 
     code = "wrong-digest"
-    remedy = "The registry or the way to it is faulty: nothing was kept. Try again, or push the image anew."
+    remedy = "The registry or the connection to it is faulty: nothing was kept. Try again, or push the image again."

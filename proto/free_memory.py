@@ -1,7 +1,8 @@
-"""Give the kernel back what a daemon has freed, once it has come to rest. Nothing that is in use is touched.
+"""Return freed heap memory to the kernel (malloc_trim) when a daemon becomes idle.
 
-The C library keeps what was freed between things that live on, and daemons have it keep 4 MiB besides, because to get
-a page anew costs more than to fill it. That pays while there is work, and is 3 to 4 MiB of each daemon afterwards.
+The C library retains free memory between live allocations, and daemons configure it to retain 4 MiB more, because
+faulting in a new page costs more than filling it. That pays off under load, but leaves 3 to 4 MiB unused in each idle
+daemon.
 """
 
 import asyncio
@@ -11,11 +12,11 @@ from collections.abc import Callable
 LOOK_SECONDS = 2.0
 
 WORK_SECONDS = 0.02
-"""Processor time. Less between two looks is rest; as much since memory was last given back may have left some."""
+"""CPU time. Less than this between two checks is idle; this much since the last trim may have left free memory."""
 
 
 async def give_back_at_rest(trim_heap: Callable[[], None]) -> None:
-    """Run until cancelled. `trim_heap` is malloc_trim(3), from the daemon's door to the C library."""
+    """Run until cancelled. `trim_heap` is malloc_trim(3), from the daemon's libc wrapper."""
     rest = Rest(trim_heap)
     while True:
         await asyncio.sleep(LOOK_SECONDS)
@@ -23,14 +24,14 @@ async def give_back_at_rest(trim_heap: Callable[[], None]) -> None:
 
 
 class Rest:
-    """Calls `give_back` when work is followed by rest."""
+    """Calls `trim` when the process becomes idle after work."""
 
     def __init__(self, give_back: Callable[[], object]) -> None:
         self._give_back = give_back
         self._at_look = self._at_giving = 0.0
 
     def look(self, used_seconds: float) -> None:
-        """`used_seconds`: all the processor time that the process has had."""
+        """`used_seconds` is the process's total CPU time."""
         if used_seconds - self._at_look < WORK_SECONDS <= used_seconds - self._at_giving:
             self._give_back()
             self._at_giving = used_seconds

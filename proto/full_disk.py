@@ -1,6 +1,7 @@
-"""Find out whether a disk of this node is full.
+"""Check whether a disk of this node is full.
 
-A daemon that ends for it cannot say so: its log is on that disk as a rule. So whoever misses the daemon looks here.
+A daemon that exits on a full disk usually cannot log why, because its log is on that disk. A client that finds the
+daemon missing therefore checks here.
 """
 
 import os
@@ -11,11 +12,11 @@ from pyswarm.proto.paths import NodePaths
 
 MIB = 1024 * 1024
 STATE_MIB_MIN = 20
-"""A manager sets 16 MiB aside for each segment of its journal, and begins one whenever it starts."""
+"""A manager preallocates 16 MiB for each journal segment, and begins a segment at every start."""
 
 
 def full_disk(paths: NodePaths) -> ResourceExhausted | None:
-    """Return what to tell people when there is no room for the node's state, its logs or its sockets."""
+    """Return the error to report if there is no space for the node's state, logs or sockets."""
     for folder, least_mib in ((paths.state, STATE_MIB_MIN), (paths.logs, 1), (paths.run, 1)):
         if lack := _lack_at(folder, least_mib):
             return ResourceExhausted(f"the disk of {folder} is full: {lack}", remedy=MAKE_ROOM)
@@ -26,8 +27,8 @@ def _lack_at(folder: Path, least_mib: int) -> str:
     try:
         found = os.statvfs(folder)
     except OSError:
-        return ""  # the machine is no node yet, or this user may not look
-    # The blocks that are reserved for root count: the daemons are root's. Some file systems count no inodes.
+        return ""  # the machine is not a node yet, or this user has no access
+    # Blocks reserved for root count as free, because the daemons run as root. Some file systems count no inodes.
     if found.f_blocks and found.f_bfree * found.f_frsize < least_mib * MIB:
         return f"less than {least_mib} MiB is left"
     return "no inodes are left" if found.f_files and not found.f_ffree else ""

@@ -39,7 +39,7 @@ def _write_version(file: Path) -> None:
     text = f'"""Written by proto/generate.py."""\n\nBUILT = "{version()}"\n'
     if not file.exists() or file.read_text() != text:
         file.write_text(text)
-        # Python tells compiled code from its source by size and second, which two versions may share.
+        # Python validates cached bytecode by the source's size and mtime in seconds, which two versions may share.
         for compiled in file.parent.glob(f"__pycache__/{file.stem}.*"):
             compiled.unlink()
 

@@ -1,4 +1,4 @@
-"""Who a certificate says its holder is: node id (CN), role (OU), cluster id (O) of the subject. Pure, given bytes."""
+"""Node identity in a certificate's subject: node id (CN), role (OU) and cluster id (O). Pure."""
 
 from functools import lru_cache
 
@@ -14,7 +14,7 @@ _ROLE_OF_OU = {ou: role for role, ou in OU_OF_ROLE.items()}
 
 
 class CertificateExpired(PermissionDenied):
-    """A certificate was valid once."""
+    """The certificate's validity period has ended."""
 
 
 class NodeIdentity(Struct, frozen=True):

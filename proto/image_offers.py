@@ -1,7 +1,7 @@
-"""Give the cluster an image of this node, and find out when a service's image calls for that.
+"""Push a local image to the cluster, and decide when a service's image needs that.
 
-The command line and the engine do the same here. A name is looked up among the cluster's images first, then in its
-registry; an image of this node goes to the cluster when neither has it, or when it was made after the cluster's.
+Shared by the CLI and the engine. A name is looked up among the cluster's images first, then in its registry. A local
+image is pushed if neither has it, or if it is newer than the cluster's.
 """
 
 from collections.abc import Awaitable, Callable
@@ -17,14 +17,14 @@ from pyswarm.proto.v1 import layers_pb2_grpc
 
 
 class Resolved(Struct, frozen=True):
-    """`image` has a digest, or is why there is none. `note` is what people are to be told besides."""
+    """`image` is a reference with a digest, or the error that prevented one. `note` is a message for the user."""
 
     image: str | SwarmError
     note: str = ""
 
 
 class ImageOffers:
-    """`runtime` is a channel to that of node `node_id`, `manager` one to a manager."""
+    """`runtime` is a channel to the runtime of node `node_id`, and `manager` a channel to a manager."""
 
     def __init__(self, *, runtime: Any, manager: Any, node_id: str) -> None:
         self._runtime: layers_pb2_grpc.LayerExchangeAsyncStub = layers_pb2_grpc.LayerExchangeStub(runtime)
@@ -32,7 +32,7 @@ class ImageOffers:
         self._node_id = node_id
 
     async def push(self, name: str) -> pb.KeptImage:
-        """Have the cluster keep this node's image of a name. Its keepers fetch it afterwards. Raises SwarmError."""
+        """Push this node's image `name` to the cluster. Its image holders fetch it afterwards. Raises SwarmError."""
         return await self._push(
             name, await self._runtime.GetOffer(pb.GetOfferRequest(reference=name)), only_for_all=False
         )
@@ -43,9 +43,9 @@ class ImageOffers:
         return await self._cluster.PushClusterImage(request)
 
     async def look(self, name: str) -> tuple[pb.KeptImage | None, pb.ImageOffer | None]:
-        """Return what the cluster has by a name, and what this node has by it that is from no registry."""
+        """Return the cluster's image of this name, and this node's if it did not come from a registry."""
         kept = offer = None
-        # Older daemons do not know the questions; whatever else keeps them from answering stops what follows too.
+        # Older daemons lack these RPCs. Any other failure will also fail the calls that follow.
         with suppress(SwarmError):
             listed = await self._cluster.ListClusterImages(pb.ListClusterImagesRequest(name=name))
             kept = next((image for image in listed.images if not image.is_former), None)
@@ -61,7 +61,7 @@ class ImageOffers:
         *,
         only_looks: bool = False,
     ) -> Resolved:
-        """Return what a name stands for, given what `look` has found. `ask_registry` returns it with its digest."""
+        """Resolve a name, given the result of `lookup`. `ask_registry` returns the name with its digest."""
         kept, offer = found
         if kept is not None:
             if offer is None or kept.reference.endswith(offer.digest) or offer.tagged_at <= kept.pushed_at:

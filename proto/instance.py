@@ -1,7 +1,8 @@
-"""What tells this machine from another one that runs a copy of its disk, and whether it was refused as such a copy.
+"""Duplicate node detection: an instance id that distinguishes this machine from a clone of its disk.
 
-Both are kept in the run directory and hold for one boot. The worker writes them; the manager daemon and the command
-line read the refusal. The leader's side is manager/dispatcher/duplicates.py.
+The id, and the marker that the managers refused this machine as a clone, are stored in the run directory and last for
+one boot. The worker writes them; the manager daemon and the CLI read the marker. The leader's side is
+manager/dispatcher/duplicates.py.
 """
 
 import hashlib
@@ -85,7 +86,7 @@ def _refusal_file(paths: NodePaths) -> Path:
 
 
 def _membership(paths: NodePaths) -> str:
-    """A refusal ends with a reboot, with joining anew, and with `init --force-new-cluster`, which makes a raft id."""
+    """A refusal ends with a reboot, a new join, or `init --force-new-cluster`, which creates a new raft id."""
     node = read_node_record(paths.node_file)
     return _BOOT_ID.read_text() + (f"{node.node_id} {node.raft_id}\n" if node is not None else "")
 

@@ -1,4 +1,4 @@
-"""Whether this Python can run a node. A client needs nothing of it."""
+"""Check that this Python build has the system calls that a node needs. Clients do not need them."""
 
 import os
 import signal

@@ -32,7 +32,7 @@ class JoinToken(Struct, frozen=True):
 
 
 def root_digest(root_pem: str) -> str:
-    """Return the digest of a root certificate's PEM text, surrounding white space aside."""
+    """Return the digest of a root certificate's PEM text, ignoring surrounding white space."""
     number = int.from_bytes(hashlib.sha256(root_pem.strip().encode()).digest(), "big")
     return encode_base36(number, DIGEST_LENGTH)
 
@@ -45,7 +45,7 @@ def make_join_token(root_pem: str, secret: bytes) -> str:
 
 
 def parse_join_token(text: str) -> JoinToken:
-    """Return the parts of a token. Raises JoinTokenInvalid saying what is wrong with it, without repeating it."""
+    """Return the parts of a token. Raises JoinTokenInvalid with the reason, without quoting the token."""
     found = _FORM.fullmatch(text.strip())
     if found is not None:
         return JoinToken(found[1], found[2])
@@ -57,5 +57,5 @@ def parse_join_token(text: str) -> JoinToken:
 
 
 def same_token(one: str, other: str) -> bool:
-    """Compare without telling by its time where they differ."""
+    """Compare two tokens in constant time."""
     return hmac.compare_digest(one.encode(), other.encode())

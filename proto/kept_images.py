@@ -1,6 +1,6 @@
-"""The images that a node is to keep: a file that the agent writes, and whoever makes room on the node reads.
+"""The file of images that a node must retain. The agent writes it, and image garbage collection reads it.
 
-What the reasons are, and which image an entry means, `codec/image_keeping.py` says.
+`codec/image_keeping.py` defines the reasons and how an entry matches an image.
 """
 
 import json
@@ -9,9 +9,9 @@ from pathlib import Path
 
 
 def read_kept_images(file: Path) -> dict[str, str]:
-    """Return why each is kept, by its digest, or its reference where that has none.
+    """Return the reason for each image, keyed by its digest, or by its reference if it has no digest.
 
-    What is damaged or missing is none: managers tell it again.
+    A damaged or missing file counts as empty: the managers send the list again.
     """
     try:
         found = json.loads(file.read_text())
@@ -21,7 +21,7 @@ def read_kept_images(file: Path) -> dict[str, str]:
 
 
 def write_kept_images(file: Path, kept: Mapping[str, str]) -> None:
-    """Replace the file as a whole. It is not synced: tasks wait meanwhile, and each session tells all of it."""
+    """Replace the file atomically. No fsync: tasks would wait for it, and each session resends the whole list."""
     aside = file.with_suffix(".new")
     aside.write_text(json.dumps(dict(kept), sort_keys=True))
     aside.replace(file)

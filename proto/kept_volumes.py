@@ -1,4 +1,4 @@
-"""The volumes of a node in which services have their data: a file that the agent writes and the command line reads."""
+"""The file that lists a node's volumes that hold service data. The agent writes it, and the CLI reads it."""
 
 import json
 import os
@@ -7,7 +7,7 @@ from pathlib import Path
 
 
 def read_kept_volumes(file: Path) -> dict[str, str]:
-    """Return the services by the names of their volumes. What is damaged or missing is none: managers tell it again."""
+    """Return the services by volume name. A damaged or missing file counts as empty: the managers resend it."""
     try:
         found = json.loads(file.read_text())
     except (FileNotFoundError, ValueError):
@@ -16,7 +16,7 @@ def read_kept_volumes(file: Path) -> dict[str, str]:
 
 
 def write_kept_volumes(file: Path, kept: Mapping[str, str]) -> None:
-    """Replace the file as a whole."""
+    """Replace the file atomically."""
     aside = file.with_suffix(".new")
     with aside.open("w") as new:
         json.dump(dict(kept), new, sort_keys=True)

@@ -1,4 +1,4 @@
-"""Let one process at a time do something on a node: it holds a lock until it ends, however it ends."""
+"""An exclusive file lock (flock) that a process holds until it exits, even if it crashes."""
 
 import fcntl
 import os
@@ -6,7 +6,7 @@ from pathlib import Path
 
 
 def hold(path: Path) -> bool:
-    """Take the lock `path` and keep it until this process ends; return whether nobody else holds it."""
+    """Take the lock `path` for the rest of this process's lifetime. Return False if another process holds it."""
     path.parent.mkdir(parents=True, exist_ok=True)
     descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
     try:

@@ -1,10 +1,10 @@
-"""The one door to logging: one line per event, `key=value` after the message.
+"""Structured logging for all components: one line per event, with `key=value` fields after the message.
 
     log = get_logger(__name__)
     log.info("task moved", task=task.id, state="running")
 
-Levels: debug for what a developer needs, info for what changed, warning for what an operator should look
-at, error for what broke. Never log a secret, a token or a key.
+Levels: debug for what a developer needs, info for what changed, warning for what an operator should check, error for
+what broke. Never log a secret, a token or a key.
 """
 
 import logging

@@ -1,7 +1,7 @@
-"""`node.json`, what this machine is to a cluster: written by pyswarmd, read by all daemons (docs/reference/seams.md).
+"""`node.json`: this machine's cluster membership. pyswarmd writes it, all daemons read it (docs/reference/seams.md).
 
-Members keep their names: daemons that an older release has started read it as well. Standard library only: pyswarmd
-is to stay small.
+Field names must not change, because daemons started by an older release read it too. Standard library only, to keep
+pyswarmd small.
 """
 
 import json
@@ -25,7 +25,7 @@ class ManagerAddress:
 
 @dataclass(frozen=True)
 class Bootstrap:
-    """How a manager becomes a member of the consensus group: as its first, or through the member at `remote`."""
+    """How a manager enters the Raft group: as its first member, or through the member at `remote`."""
 
     mode: Literal["init", "join"]
     remote: str = ""
@@ -33,10 +33,13 @@ class Bootstrap:
 
 @dataclass(frozen=True, kw_only=True)
 class NodeRecord:
-    """`raft_id` is of one manager's life: one that was used before must never vote again. `promotions` is how often the
-    node was promoted as far as it knows. `bootstrap` is there until the manager is a member. Without a
-    `data_path_addr`, packets between containers take the address that leads to the managers. `port` is
-    that of its manager's API; machines that join ask at the next one. `labels` are what the node says of itself."""
+    """The content of `node.json`.
+
+    `raft_id` lasts for one term of service as a manager: an id that was used before must never vote again. `promotions`
+    counts the promotions that the node knows of. `bootstrap` is set until the manager is a Raft member. Without a
+    `data_path_addr`, container traffic uses the address that routes to the managers. `port` is the manager's API port;
+    joining machines connect to the next one. `labels` are the labels that the node reports for itself.
+    """
 
     node_id: str
     cluster_id: str

@@ -1,9 +1,9 @@
-"""Run one of pyswarmd's one-shots: JSON options on standard input, one JSON object on standard output.
+"""Run one of pyswarmd's one-shot commands: JSON options on standard input, one JSON object on standard output.
 
     {"ok": true, …}    or    {"ok": false, "code": "…", "message": "…", "remedy": "…"} and exit status 1
 
-Whatever happens, the answer is of that form (docs/reference/seams.md); a fault of ours leaves its traceback on
-standard error besides.
+The response always has this form (docs/reference/seams.md). An internal error also prints its traceback to standard
+error.
 """
 
 import argparse

@@ -1,14 +1,14 @@
-"""Wait for work that has task groups, and catch its errors without losing a cancellation."""
+"""Run a coroutine in a dedicated task, so that catching its task group's errors cannot lose a cancellation."""
 
 import asyncio
 from collections.abc import Awaitable, Callable
 
 
 async def in_own_task(do: Callable[[], Awaitable[None]], *, name: str) -> None:
-    """Raise what `do` raises. A cancellation of the caller is never lost, and one of a call within ends `do` alone.
+    """Raise what `do` raises. Cancelling the caller is never lost; a cancellation from inside `do` ends only `do`.
 
-    Before Python 3.13 a task group that ends with an error drops a cancellation that comes at the same time. A loop
-    that catches the error and goes on would never end.
+    Before Python 3.13, a task group that fails drops a cancellation that arrives at the same time. A loop that catches
+    the error and continues would never end.
     """
     failures: list[Exception] = []
 

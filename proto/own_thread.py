@@ -1,4 +1,4 @@
-"""Wait for blocking work that may never end, such as a look into a file system whose server is gone."""
+"""Run blocking work that may never finish, such as a stat on a dead network file system, in a dedicated thread."""
 
 import asyncio
 import threading
@@ -10,7 +10,7 @@ T = TypeVar("T")
 
 
 async def in_own_thread(do: Callable[[], T], *, name: str) -> T:
-    """Return what `do` returns. It keeps neither a thread that others share nor the end of the daemon waiting."""
+    """Return the result of `do`. It neither occupies a shared thread pool nor delays the daemon's exit."""
     ended: Future[T] = Future()
     ended.set_running_or_notify_cancel()
 

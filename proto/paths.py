@@ -1,16 +1,16 @@
-"""Where a node keeps its files and sockets, and which ports it uses.
+"""The paths of a node's files and sockets, and the ports that it uses.
 
-Everything lies under one root directory (`--root`, `PYSWARM_ROOT`, default `/`), so that several nodes
-can live on one machine, each in its own network namespace.
+Everything is under one root directory (`--root`, `PYSWARM_ROOT`, default `/`), so that several nodes can run on one
+machine, each in its own network namespace.
 
     <root>/etc/pyswarm/config.toml              the administrator's settings of this node
-    <root>/etc/pyswarm/registries.json          its logins at registries, in the form of Docker's config.json
+    <root>/etc/pyswarm/registries.json          its registry logins, in the format of Docker's config.json
     <root>/var/lib/pyswarm/node.json            this node's identity and role (written by pyswarmd)
     <root>/var/lib/pyswarm/settings.json        the settings in force
-    <root>/var/lib/pyswarm/certificates/        root-ca.crt node.crt node.key: what the agent shows
-    <root>/var/lib/pyswarm/manager/             sealed journal and snapshots, the manager's keys and certificate
+    <root>/var/lib/pyswarm/certificates/        root-ca.crt node.crt node.key: the agent's TLS credentials
+    <root>/var/lib/pyswarm/manager/             encrypted journal and snapshots, the manager's keys and certificate
     <root>/var/lib/pyswarm/worker/              the agent's journal
-    <root>/var/lib/pyswarm/local/               containers of one's own, networks of this node
+    <root>/var/lib/pyswarm/local/               standalone containers and node-local networks
     <root>/var/lib/pyswarm/runtime/             content store, layers, containers, volumes
     <root>/var/log/pyswarm/<daemon>.log
     <root>/run/pyswarm/{pyswarmd,manager,worker,runtime,docker}.sock
@@ -26,7 +26,7 @@ RAFT_PORT = 7946
 PORTS = (API_PORT, BOOTSTRAP_PORT, RAFT_PORT)
 """All that a manager listens on: docs/reference/ports.md."""
 LAYERS_PORT = 7947
-"""Any node's, while others may ask it for an image."""
+"""Open on any node while peers may download an image from it."""
 
 
 @dataclass(frozen=True)
@@ -43,7 +43,7 @@ class NodePaths:
 
     @property
     def settings_in_force(self) -> Path:
-        """What of `config.toml` the daemons were last started with."""
+        """The `config.toml` settings that the daemons were last started with."""
         return self.state / "settings.json"
 
     @property
@@ -52,7 +52,9 @@ class NodePaths:
 
     @property
     def registry_certificates(self) -> tuple[Path, ...]:
-        """Folders with one for each registry: our own, and Docker's, where people have them already."""
+        """Directories with a subdirectory per registry: pyswarm's, and Docker's, where users may already have
+        certificates.
+        """
         return self.root / "etc/pyswarm/certs.d", self.root / "etc/docker/certs.d"
 
     @property
@@ -77,7 +79,7 @@ class NodePaths:
 
     @property
     def kept_volumes_file(self) -> Path:
-        """In which volumes services have their data (kept_volumes.py)."""
+        """The volumes that hold service data (kept_volumes.py)."""
         return self.worker / "volumes.json"
 
     @property
@@ -87,17 +89,17 @@ class NodePaths:
 
     @property
     def network_file(self) -> Path:
-        """Which task has which address: there for as long as the worker may have something to remove."""
+        """The addresses of tasks. It exists as long as the worker may have network resources to remove."""
         return self.worker / "network.json"
 
     @property
     def network_views_file(self) -> Path:
-        """What the node was last told of its networks: it serves on by that with no manager in reach."""
+        """The last network state received from the managers, used while none is reachable."""
         return self.worker / "networks.log"
 
     @property
     def local(self) -> Path:
-        """Containers of one's own and networks of this node. Beside `worker`, which `leave` deletes."""
+        """Standalone containers and node-local networks. Outside `worker`, which `leave` deletes."""
         return self.state / "local"
 
     @property
@@ -122,12 +124,12 @@ class NodePaths:
 
     @property
     def boot_mark(self) -> Path:
-        """Says that a worker has run since the machine was booted."""
+        """Exists if a worker has run since the machine booted."""
         return self.run / "worker.boot"
 
     @property
     def given_cgroup(self) -> Path:
-        """What `pyswarm-cgroup.service` says of the cgroup that systemd hands over for containers."""
+        """Written by `pyswarm-cgroup.service`: the cgroup that systemd delegates for containers."""
         return self.run / "cgroup"
 
     @property
@@ -142,12 +144,12 @@ class NodePaths:
 
     @property
     def own_networks(self) -> Path:
-        """What each container of one's own has of the node's network while it runs."""
+        """The network resources of each running standalone container."""
         return self.run / "own-networks"
 
     @property
     def names_file(self) -> Path:
-        """What `pyswarm-names` answers by; the worker writes it."""
+        """The DNS records that `pyswarm-names` serves; the worker writes them."""
         return self.run / "names.log"
 
     @property

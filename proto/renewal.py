@@ -1,6 +1,6 @@
-"""When a certificate is renewed: at a random moment of its life's second half, and once that has come, until it is.
+"""Certificate renewal: start at a random time in the second half of the validity period, and retry until it succeeds.
 
-A node's agent and its manager have a certificate each, and both keep to this.
+A node's agent and its manager each have a certificate, and both use this loop.
 """
 
 import asyncio
@@ -20,12 +20,12 @@ from pyswarm.proto.log import get_logger
 log = get_logger(__name__)
 
 EARLIEST, LATEST = 0.5, 0.8
-"""A renewal falls at a random part of the validity, so that nodes do not all come at once (swarm mistake 56)."""
+"""Renewal starts at a random fraction of the validity period in this range, so that nodes do not all renew at once."""
 
 BACKOFF = Backoff(first_seconds=5.0, cap_seconds=3600.0)
 
 LATE_BACKOFF = Backoff(first_seconds=0.5, cap_seconds=10.0)
-"""Once the certificate has expired: nothing works until it is renewed, and the managers may be back at any moment."""
+"""Used once the certificate has expired: nothing works until it is renewed, and the managers may return at any time."""
 
 LOOK_SECONDS = 5.0
 """Longest sleep: timers notice neither a clock that is set nor a machine that is suspended."""
@@ -36,7 +36,7 @@ renewed. Not at once: a machine that has just booted may not know the time yet."
 
 
 def renewal_moment(certificate: x509.Certificate, part: float) -> float:
-    """Return the moment (seconds since the epoch) at which `part` of a certificate's validity is over."""
+    """Return the time (seconds since the epoch) at which the fraction `part` of a certificate's validity is over."""
     begin, end = certificate.not_valid_before_utc.timestamp(), certificate.not_valid_after_utc.timestamp()
     return begin + (end - begin) * part
 
@@ -49,12 +49,12 @@ async def keep_renewed(
     entropy: Entropy,
     at_once: asyncio.Event | None = None,
 ) -> NoReturn:
-    """Renew for ever, until cancelled.
+    """Renew the certificate whenever it is due, until cancelled.
 
     Args:
-        certificate: returns the present one, as PEM.
-        renew: puts another in its place. Raises SwarmError when it must be tried again.
-        at_once: set by whoever cannot wait for the moment.
+        certificate: returns the current certificate, as PEM.
+        renew: replaces it. Raises SwarmError if it must be retried.
+        at_once: set to force a renewal now.
     """
     told = at_once or asyncio.Event()
     while True:
@@ -69,7 +69,7 @@ async def keep_renewed(
 
 
 class _Schedule:
-    """Says whether the present certificate is due, by the clock as it is at that moment."""
+    """Decides by the current clock whether the certificate is due for renewal."""
 
     def __init__(self, certificate: Callable[[], bytes], part: float, clock: Clock) -> None:
         self._source = certificate
@@ -119,7 +119,7 @@ async def _until_done(
 
 
 async def _pause(schedule: _Schedule, seconds: float) -> None:
-    """Sleep so long, or until the clock has changed what the certificate needs."""
+    """Sleep for `seconds`, or until the certificate's due or valid state changes."""
     before = schedule.is_due(), schedule.is_valid()
     while seconds > 0 and (schedule.is_due(), schedule.is_valid()) == before:
         await asyncio.sleep(min(seconds, LOOK_SECONDS))

@@ -1,4 +1,4 @@
-"""Sample the disks, memory and process limits that tasks depend on. resource_pressure.py judges the samples."""
+"""Sample the disks, memory and process limits that tasks depend on. resource_pressure.py evaluates the samples."""
 
 import errno
 import os

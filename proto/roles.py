@@ -1,4 +1,4 @@
-"""How certificates name a role. Apart from identity.py, because whoever only opens a channel needs no cryptography."""
+"""Role names in certificates. Separate from identity.py so that opening a channel does not import cryptography."""
 
 from pyswarm.proto.model.states import Role
 

@@ -1,8 +1,8 @@
-"""`config.toml` on a node: which settings are in force, whatever its administrator has written.
+"""Load a node's `config.toml`, and fall back to the last valid settings if it has errors.
 
-A machine whose file has a mistake does not become a node. One that is a node goes on with the settings that were
-last in force, or with what is right in the file when none were yet, and says what is wrong: its containers must not pay
-for a slip, nor for a key that release 7de8cba ignored (docs/decisions/072-mistakes-in-settings.md).
+A machine whose file has an error cannot become a node. An existing node logs the errors and continues with the settings
+last in force, or with the file's valid keys if there are none yet. A typo, or a key that release 7de8cba ignored, must
+not take its containers down (docs/decisions/072-mistakes-in-settings.md).
 """
 
 import argparse
@@ -25,7 +25,7 @@ REMEDY = "Correct the file, then restart pyswarmd: `pyswarmd --validate` checks 
 
 
 def begin_with_settings(paths: NodePaths, *, component: str) -> NodeSettings:
-    """Return what a daemon that starts works with. Its log is set up by that, and holds what is wrong with the file."""
+    """Return the settings for a starting daemon, configure logging from them, and log the file's errors."""
     written = _written(paths.config_file)
     kept = _kept(paths.settings_in_force)
     reading = _chosen(written, kept)
@@ -38,7 +38,7 @@ def begin_with_settings(paths: NodePaths, *, component: str) -> NodeSettings:
 
 
 def settings_to_begin_with(paths: NodePaths) -> NodeSettings:
-    """Return the same, and neither log nor write anything."""
+    """Return the same settings as `load_startup_settings`, without logging or writing anything."""
     return _chosen(_written(paths.config_file), _kept(paths.settings_in_force)).settings
 
 
@@ -54,7 +54,7 @@ def check_settings(paths: NodePaths) -> None:
 
 @dataclass(frozen=True)
 class InForce:
-    """`settings` by name, as they would be written. `warnings` say where the file differs from what is in force."""
+    """`settings` are by key, as written in the file. `warnings` report where the file differs from them."""
 
     settings: dict[str, object]
     warnings: tuple[str, ...] = ()
@@ -85,7 +85,7 @@ def _written(file: Path) -> Reading:
 
 
 def _kept(file: Path) -> Reading | None:
-    """Return what was last in force; nothing where no daemon of this version has run, or the file is damaged."""
+    """Return the settings last in force; None if no daemon of this version has run, or the file is damaged."""
     try:
         reading = read_given(json.loads(file.read_bytes()))
     except (OSError, ValueError, AttributeError):
@@ -94,7 +94,7 @@ def _kept(file: Path) -> Reading | None:
 
 
 def _keep(file: Path, reading: Reading) -> None:
-    """Write down what is in force, for the next start. A daemon runs without it."""
+    """Save the settings in force for the next start. A failure is only logged."""
     aside = file.with_suffix(f".{os.getpid()}")
     try:
         file.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
@@ -106,11 +106,11 @@ def _keep(file: Path, reading: Reading) -> None:
     except OSError as error:
         with suppress(OSError):
             aside.unlink()
-        log.warning("what is in force of config.toml cannot be written down", file=file, reason=error)
+        log.warning("failed to save the config.toml settings in force", file=file, reason=error)
 
 
 def main() -> None:
-    """Say whether the file is right: what `pyswarmd --validate` runs."""
+    """Validate the file; `pyswarmd --validate` runs this."""
     parser = argparse.ArgumentParser(description="check config.toml")
     parser.add_argument("--root", default=None, help="where state and sockets live (PYSWARM_ROOT, /)")
     paths = NodePaths.from_environment(parser.parse_args().root)

@@ -1,15 +1,15 @@
-"""How much silence managers and agents bear of each other, and how soon an agent is heard again (pure).
+"""Heartbeat timeouts and reconnect delays, shared by managers and agents (pure).
 
-Both sides read one account here, because each figure of the one is a promise to the other. An agent that finds its line
-dead must have found another before the leader gives its node up. `tests/proto/test_silence.py` plays agents through
-blips and outages and holds the two against each other.
+They are defined together because each side depends on the other's figures: an agent whose connection dies must
+reconnect before the leader marks its node down. `tests/proto/test_silence.py` simulates agents through blips and
+outages to check this.
 
-What is at stake: a blip, which a machine under load or a line that drops packets has every day, must move no task, and
-a dead node's tasks must run elsewhere within seconds. From the leader both look the same until the blip is over. So it
-bears the longest silence that a blip of `BLIP_SECONDS` can cause, and nothing more.
+A blip (a short interruption from load or packet loss, which happens daily) must not move any task, while a dead node's
+tasks must run elsewhere within seconds. The leader cannot distinguish the two until the blip ends, so its timeout is
+exactly the longest gap in heartbeats that a blip of `BLIP_SECONDS` can cause.
 
-Periods are those of the heartbeat, in seconds. They grow with the cluster, and most patience with them: managers of
-thousands of nodes have moments in which all of them want something.
+`period` is the heartbeat period in seconds. It grows with the cluster, and most timeouts grow with it, because managers
+of thousands of nodes see bursts in which all nodes call at once.
 """
 
 from typing import Final
@@ -22,89 +22,94 @@ BLIP_SECONDS: Final = 3.0
 BEATS_PER_SECOND_MAX: Final = 250
 """A heartbeat costs the agent, the manager it is connected to and the leader 2 ms of processor time together."""
 
-# -- what counts as silence
+# -- detecting local stalls
 
 LOOK_SECONDS: Final = 0.1
 LATE_SECONDS: Final = 0.05
-"""Both sides count only the time in which they could have heard something, and look so often whether they ran. A timer
-that is so much late says that the process did not: it was frozen, others had the processors, or it did something else
-all the while. What was said meanwhile may be here, unread."""
+"""Both sides count towards a timeout only the time in which they were running, and check that at the first interval. A
+timer that fires late by the second means that the process stalled: it was frozen, starved of CPU or busy. Messages sent
+meanwhile may be waiting unread.
+"""
 
 
-# -- what the leader bears
+# -- the leader's timeouts
 
 
 def period_seconds(wanted: float, nodes: int) -> float:
-    """Return the period that nodes are to keep: longer than wanted where the heartbeats would be too many."""
+    """Return the heartbeat period: longer than configured if the heartbeat rate would be too high."""
     return max(wanted, nodes / BEATS_PER_SECOND_MAX)
 
 
 def grace_seconds(period: float) -> float:
-    """Return how long a node that was never late may be silent.
+    """Return the heartbeat timeout of a node that has never been late.
 
-    That is the period that was running out when a blip began, the blip, and the way back: an attempt that was lost, a
-    pause, and a handshake.
+    It covers the period that was ending when a blip began, the blip, and the reconnect: one lost attempt, a backoff
+    delay and a handshake.
     """
     way_back = CONNECT_SECONDS + pauses(period).cap_seconds + HANDSHAKE_SECONDS
     return period + max(BLIP_SECONDS, period / 2) + way_back
 
 
 LATENESS_SECONDS_MAX: Final = 6.0
-"""How much longer at most, for a node whose heartbeats have been coming late."""
+"""The most that the timeout is extended for a node whose heartbeats have been late."""
 
 FIRST_SESSION_SECONDS: Final = 60.0
-"""How long a node that was admitted may take to open its first session: it counts as down then. Its pyswarmd gives up
-when its daemons have been idle for so long, and keeps nothing of the attempt to join."""
+"""How long an admitted node may take to open its first session before it counts as down. Its pyswarmd abandons and
+cleans up the join when its daemons have been idle for this long.
+"""
 
 COMING_UP_SECONDS_MAX: Final = 600.0
-"""How long pyswarmd waits for a daemon on a machine that is busy all the while."""
+"""How long pyswarmd waits for a daemon to start on a machine that stays busy."""
 
 RESTART_SECONDS: Final = 30.0
-"""How long an agent may take to come back that was told to end and has said so, as for an upgrade."""
+"""How long an agent that announced its shutdown, as for an upgrade, may take to reconnect."""
 
 RESTART_PERIODS: Final = 6
-"""Or so many of the periods that the administrator has set, if that is longer: a long one is for slow machines."""
+"""The same limit in configured periods, used if longer: a long period indicates slow machines."""
 
 ANNOUNCEMENT_SECONDS: Final = 1.0
-"""How long it may take to say so: waiting for longer would make of the word what it is to excuse."""
+"""The timeout for that announcement. A longer wait would itself cause the gap that it is meant to excuse."""
 
 NEW_LEADER_SECONDS: Final = 2.0
 RETURNS_PER_SECOND: Final = 50
-"""After a change of leader nodes have so much longer, and the time that the new one needs to open all sessions: so many
-in a second, at the least. It cannot tell who is dead from who stands in line."""
+"""After a leader change, nodes get this extra time, plus the time that the new leader needs to open all sessions at
+this minimum rate. It cannot distinguish dead nodes from queued ones.
+"""
 
 OUTAGE_RETURN_SECONDS: Final = 60.0
-"""How long nodes may take that had no manager to hear, from when they have one.
+"""How long nodes that had no manager may take to reconnect once there is one.
 
-The manager's machine may have come back with another network card. A node's kernel goes on sending to the old one for
-up to 45 s after it last answered, then for 5 s more, then asks it three times, a second apart, and only then asks
-everybody (arp(7): `base_reachable_time`, `delay_first_probe_time`, `ucast_solicit`). An attempt to connect and a pause
-may be under way by then."""
+The manager's machine may have come back with another network card. A node's kernel keeps sending to the old MAC address
+for up to 45 s after its last reply, then for 5 s more, then probes it three times a second apart, and only then
+broadcasts (arp(7): `base_reachable_time`, `delay_first_probe_time`, `ucast_solicit`). A connection attempt and a
+backoff delay may be in progress by then.
+"""
 
 IN_LINE_SECONDS: Final = 2.0
-"""How often a node is told that it stands in line, when many open their sessions."""
+"""How often a node is notified that it is queued, while many nodes open sessions."""
 
 RELEASE_SECONDS: Final = 2.0
-"""How long a task that is to stop waits at most for other nodes to say that they send it no new connections. Docker
-always waits so long."""
+"""The longest that a stopping task waits for other nodes to confirm that they send it no new connections. Docker always
+waits this long.
+"""
 
 
-# -- how an agent tries
+# -- the agent's timeouts and retries
 
 
 def answer_seconds(period: float, unanswered: int) -> float:
     """Return how long a heartbeat may stay unanswered before another connection is tried.
 
-    TCP alone, sending again at doubling intervals, would be heard only seconds after a blip is over. But heartbeats
-    that stay unanswered (`unanswered` before this one) on one connection after the other mean that it is not the line
-    but the leader that is slow. New connections and sessions would only make it slower.
+    TCP's exponential retransmission alone would get through only seconds after a blip ends. But if heartbeats stay
+    unanswered on several connections in a row (`unanswered` before this one), the leader is slow and the network is
+    fine. New connections and sessions would only slow it further.
     """
     most = max(2.5, 0.4 * period)
     return min(_prompt_seconds(period) * (1 + unanswered), most)
 
 
 def is_prompt(seconds: float, period: float) -> bool:
-    """Whether an answer that took so long speaks for the line and for the leader."""
+    """Whether a response time shows that both the network and the leader are healthy."""
     return seconds < _prompt_seconds(period) / 2
 
 
@@ -113,10 +118,10 @@ def _prompt_seconds(period: float) -> float:
 
 
 def pauses(period: float) -> Backoff:
-    """Return the pauses between attempts to open a session.
+    """Return the backoff between attempts to open a session.
 
-    The leader of a small cluster bears little more silence than a blip lasts, so its agents try in quick succession. A
-    large one's period is longer, and so are the pauses: a new leader is not run over by all agents at once.
+    In a small cluster the leader's timeout is little more than a blip, so agents retry quickly. A large cluster has a
+    longer period and longer delays, which spares a new leader a thundering herd.
     """
     return Backoff(first_seconds=0.1, cap_seconds=max(0.4, min(period, 2.0)))
 
@@ -125,24 +130,24 @@ REFUSED_PAUSES: Final = Backoff(first_seconds=0.5, cap_seconds=600.0)
 """Between attempts of a node that the managers refuse, because it was removed."""
 
 DUPLICATE_PAUSES: Final = Backoff(first_seconds=5.0, cap_seconds=10.0)
-"""Between attempts of a machine that runs a copy of another node's disk. They tell the leader that it still exists."""
+"""Between attempts of a machine that runs a clone of another node's disk. They show the leader that it still exists."""
 
 CONNECT_SECONDS: Final = 0.2
-"""How long the first attempt to connect may take, until the manager has greeted."""
+"""The timeout of the first connection attempt, up to the manager's handshake."""
 
 HANDSHAKE_SECONDS: Final = 0.1
-"""What an attempt takes that succeeds, and the opening of a session after it."""
+"""The duration of a successful attempt, including opening the session."""
 
 UNANSWERED_CONNECT_SECONDS: Final = 1.0
 CONNECT_SECONDS_MAX: Final = 2.0
 
 
 def connect_seconds(last: float, *, silent_for: float, period: float | None) -> float:
-    """Return how long the next attempt may take when nothing has answered for so long, the last time for `last`.
+    """Return the next connect timeout, after `silent_for` seconds without a response and a last timeout of `last`.
 
-    What is lost on a line that was cut for a moment is better asked anew, or of another manager. When the blip is over,
-    and where the leader is more patient, there is time for far lines and for busy machines as well: also this one may
-    have had no time to notice that it was answered. `period` is None as long as the cluster's is not known.
+    During a blip it is better to retry soon, or to try another manager. After that, or where the leader's timeout is
+    longer, there is time for high-latency links and busy machines, including this one, which may not have had time to
+    notice a response. `period` is None until the cluster's period is known.
     """
     if period is None:
         longest = CONNECT_SECONDS_MAX
@@ -154,32 +159,33 @@ def connect_seconds(last: float, *, silent_for: float, period: float | None) -> 
 
 
 def greeting_seconds(last: float, period: float | None) -> float:
-    """Return how long the next attempt may take when a manager took a connection up but did not come to greet.
+    """Return the next timeout after a manager accepted the connection but did not complete the handshake.
 
-    It is busy, and thousands of nodes would keep its processors busy with greetings in vain. In a small cluster it is
-    more likely gone: then waiting costs the node its place. `period` is None as long as the cluster's is not known.
+    The manager is busy, and thousands of retrying nodes would waste its CPU on abandoned handshakes. In a small cluster
+    it is more likely gone, and waiting would get the node marked down. `period` is None until the cluster's period is
+    known.
     """
     return min(4 * last, 20.0 if period is None else min(max(2.0, period), 20.0))
 
 
 def opening_seconds(attempts_in_vain: int, period: float | None) -> float:
-    """Return how long a manager may take to open a session, or to say that the node stands in line.
+    """Return how long a manager may take to open a session, or to report that the node is queued.
 
-    The leader of a large cluster whose agents all come back opens so many a second, and to ask anew only loses one's
-    place. `period` is None as long as the cluster's is not known.
+    When all agents of a large cluster reconnect, the leader opens sessions at a limited rate, and retrying only loses
+    the place in the queue. `period` is None until the cluster's period is known.
     """
     most = 40.0 if period is None else min(max(1.5 * IN_LINE_SECONDS, 2 * period), 40.0)
     return min(5.0 * 2.0 ** min(attempts_in_vain, 8), most)
 
 
 def reopening_seconds(period: float) -> float:
-    """Return how long a manager whose session has ended may take to open the next one before another is asked.
+    """Return how long a manager whose session ended may take to open the next before another manager is tried.
 
-    It may be cut off from the leader, and the leader bears little silence. In a large cluster, whose leader bears more,
-    all agents open their sessions again at once.
+    It may be cut off from the leader, whose timeout is short. In a large cluster the timeout is longer, and all agents
+    reopen their sessions at once.
     """
     return max(1.0, period)
 
 
 LINE_SILENT_SECONDS: Final = 5 * IN_LINE_SECONDS
-"""How long a manager that has said that the node stands in line may be silent after that."""
+"""The timeout for the next message after a manager has reported that the node is queued."""

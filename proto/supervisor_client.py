@@ -1,4 +1,4 @@
-"""Tell this node's pyswarmd something: one JSON line there, one back (docs/reference/seams.md)."""
+"""Client for this node's pyswarmd socket: one JSON line as request, one as response (docs/reference/seams.md)."""
 
 import asyncio
 import json
@@ -13,17 +13,17 @@ log = get_logger(__name__)
 ANSWER_SECONDS = 10.0
 
 LOOK_SECONDS = 1.0
-"""How often it is looked whether another pyswarmd has taken the place of the one before."""
+"""How often to check whether pyswarmd has been restarted."""
 
 
 async def tell_each_supervisor(socket: Path, tell: Callable[[], Awaitable[bool]]) -> None:
-    """Have `tell` say to every pyswarmd of this node, one after the other, what it keeps in its memory alone.
+    """Call `notify` once for each new pyswarmd process, to resend state that pyswarmd holds only in memory.
 
-    It is asked again until it returns that it was heard. Runs until cancelled.
+    The call is retried until it returns True. Runs until cancelled.
     """
     told: tuple[int, int] | None = None
     while True:
-        # Looked at before it is told: if another one takes its place meanwhile, that one is told next.
+        # Read before notifying: if pyswarmd restarts meanwhile, the new process is notified next.
         present = _identity(socket)
         if present not in (None, told) and await tell():
             told = present
@@ -31,12 +31,12 @@ async def tell_each_supervisor(socket: Path, tell: Callable[[], Awaitable[bool]]
 
 
 def _identity(socket: Path) -> tuple[int, int] | None:
-    """Return what tells the socket of one process from that of the next, or None while there is none."""
+    """Return a value that identifies this process's socket file, or None if there is none."""
     try:
         found = socket.stat()
     except FileNotFoundError:
         return None
-    # The number alone may be given to the next file.
+    # The inode number alone may be reused for the next file.
     return found.st_ino, found.st_ctime_ns
 
 

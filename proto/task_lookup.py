@@ -1,4 +1,4 @@
-"""Ask the managers which task a reference means, for the command line and Docker's API alike.
+"""Resolve a name or id to a task by querying the managers, for both the CLI and the Docker API.
 
 Only list calls that every release has are used. The matching itself is in `codec/name_resolution.py`.
 """

@@ -1,7 +1,7 @@
-"""Tickets: the managers' word that one node may read one image from other nodes, until a moment.
+"""Image tickets: signed, expiring permissions for one node to download one image from its peers.
 
-They are signed with the key of the cluster's root, which every manager has, and checked with the root certificate,
-which every node has. So a ticket is of one cluster, and outlives the leader that gave it.
+They are signed with the cluster's root key, which every manager has, and verified with the root certificate, which
+every node has. So a ticket is valid in one cluster, and survives a leader change.
 """
 
 from functools import lru_cache
@@ -17,10 +17,10 @@ from pyswarm.proto.v1 import layers_pb2 as pb
 
 GOOD_FOR_SECONDS: Final = 3600
 FORGIVEN_SECONDS: Final = 300
-"""So far the clocks of managers and nodes may be apart."""
+"""The tolerated difference between the clocks of managers and nodes."""
 
 _PURPOSE: Final = "pyswarm image ticket 1"
-"""No certificate begins so: a signature under a ticket is good for nothing else."""
+"""Domain separation prefix: no certificate starts like this, so a ticket's signature is valid for nothing else."""
 
 
 def make_ticket(root_key: ec.EllipticCurvePrivateKey, digest: str, node_id: str, *, now: float) -> pb.Ticket:

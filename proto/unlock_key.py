@@ -1,7 +1,7 @@
 """Unlock keys: `SWMKEY-1-<base64>` (pure; format of SwarmKit manager/encryption, base64 without padding).
 
-The 32 bytes are the key-encryption key (KEK) that wraps what opens a manager's state. Standard library only: pyswarmd
-hands keys on as text.
+The 32 bytes are the key-encryption key (KEK) that wraps the key of a manager's state. Standard library only, because
+pyswarmd passes keys on as text.
 """
 
 import base64
@@ -13,7 +13,7 @@ _PREFIX = "SWMKEY-"
 _PREFIX_1 = "SWMKEY-1-"
 
 LOCKED_EXIT_STATUS = 77
-"""How a manager daemon ends that cannot open its state (`EX_NOPERM`): starting it again without a key is no use."""
+"""The exit status of a manager that cannot decrypt its state (`EX_NOPERM`). Restarting it without a key is useless."""
 
 
 def format_unlock_key(key: bytes) -> str:
@@ -23,7 +23,7 @@ def format_unlock_key(key: bytes) -> str:
 
 
 def parse_unlock_key(text: str) -> bytes:
-    """Return the key's bytes. Raises InvalidArgument saying what is wrong with the text, without repeating it."""
+    """Return the key's bytes. Raises InvalidArgument with the reason, without quoting the text."""
     stripped = text.strip()
     if not stripped.startswith(_PREFIX):
         raise InvalidArgument("this is not an unlock key: it does not begin with SWMKEY-", remedy=_REMEDY)

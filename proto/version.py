@@ -1,4 +1,4 @@
-"""The version of this build, as `proto/generate.py` wrote it down: asking the package costs each daemon a megabyte."""
+"""This build's version, written by `proto/generate.py`. Reading package metadata would cost each daemon a megabyte."""
 
 from typing import Final
 

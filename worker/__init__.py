@@ -1,4 +1,4 @@
-"""The worker: node supervisor, agent, containers of one's own, network, names, and layers for other nodes.
+"""The worker: node supervisor, agent, standalone containers, networking, DNS, and image layers served to peers.
 
 It never imports `manager` or `agent_runtime`.
 """

@@ -1,11 +1,11 @@
-"""The worker daemon: containers of one's own on every node (`local/`), and tasks while it has a cluster (`member.py`).
+"""The worker daemon: runs standalone containers on every node (`standalone/`), and tasks in a cluster (`member.py`).
 
 python -m pyswarm.worker.main --root ROOT
 
-SIGTERM     ends it, and leaves every container running
-SIGWINCH    from pyswarmd, which has written `node.json`: the worker takes its part in that cluster
-SIGUSR1     for `pyswarm leave`: it says goodbye, removes the tasks and their networks, tells pyswarmd, and runs on
-SIGUSR2     the machine goes down: it stops all containers in order, says goodbye, and ends
+SIGTERM     exit, and leave every container running
+SIGWINCH    sent by pyswarmd after it has written `node.json`: start working for that cluster
+SIGUSR1     for `pyswarm leave`: notify the managers, remove tasks and networks, notify pyswarmd, keep running
+SIGUSR2     the machine is shutting down: stop all containers gracefully, notify the managers, and exit
 """
 
 import argparse
@@ -38,7 +38,7 @@ if TYPE_CHECKING:
 log = logging.get_logger(__name__)
 
 SIGNALS = (signal.SIGTERM, signal.SIGINT, signal.SIGUSR2, signal.SIGUSR1, signal.SIGWINCH)
-"""In the order in which they are obeyed when several wait."""
+"""In the order in which they are handled when several are pending."""
 
 
 class _Ended(Exception):
@@ -53,8 +53,8 @@ class WorkerDaemon:
         self._is_signalled = asyncio.Event()
 
     async def run(self) -> None:
-        """Run until a signal says to end."""
-        # Before the record is read: pyswarmd writes it first, and signals then.
+        """Run until a signal requests an exit."""
+        # Install the handlers before reading the record: pyswarmd writes it first and signals afterwards.
         for number in SIGNALS:
             asyncio.get_running_loop().add_signal_handler(number, self._note, number)
         node = read_node_record(self._paths.node_file)
@@ -87,17 +87,17 @@ class WorkerDaemon:
         return number
 
     async def _obey(self, number: signal.Signals, local: LocalPart, tasks: asyncio.TaskGroup) -> bool:
-        """Do what a signal asks for; return whether the daemon goes on."""
+        """Handle a signal; return whether the daemon keeps running."""
         if number is signal.SIGWINCH:
             if self._member is None and begin_with_settings(self._paths, component="worker") != self._settings:
-                log.info("config.toml has changed: beginning anew")
+                log.info("config.toml has changed: restarting")
                 return False
             await self._take_up(read_node_record(self._paths.node_file), local, tasks)
             return True
         if number is signal.SIGUSR1:
             await self._leave(local)
             answer = await tell_supervisor(self._paths.supervisor_socket, {"op": "left"})
-            # A pyswarmd of release 7de8cba knows no such word, and waits for the worker's end.
+            # A pyswarmd of release 7de8cba does not know this operation, and waits for the worker to exit.
             return answer is not None and answer["ok"]
         if number is signal.SIGUSR2:
             async with asyncio.TaskGroup() as group:
@@ -110,7 +110,7 @@ class WorkerDaemon:
 
     async def _take_up(self, node: NodeRecord | None, local: LocalPart, tasks: asyncio.TaskGroup) -> None:
         if node is not None and self._member is None:
-            # Not with the other imports: a node without a cluster is spared its memory.
+            # Imported lazily to save memory on a node that is in no cluster.
             from pyswarm.worker.member import take_up
 
             member = await take_up(self._paths, node, self._settings, self._runtime, local.networks)
@@ -118,7 +118,7 @@ class WorkerDaemon:
             self._member = (member, tasks.create_task(member.run(), name="member"))
 
     async def _leave(self, local: LocalPart) -> None:
-        # One that came before is about the cluster that is left.
+        # A pending SIGWINCH refers to the cluster that is being left.
         self._signals.discard(signal.SIGWINCH)
         if self._member is not None:
             member, running = self._member
@@ -149,7 +149,8 @@ def main() -> None:
     repair_timeouts()
     failure: BaseException | None = None
     try:
-        # As the manager and the runtime: a task that starts takes some dozens of turns, and uvloop's cost less.
+        # uvloop, as in the manager and the runtime: starting a task takes dozens of loop iterations, and its are
+        # cheaper.
         uvloop.run(_run(paths, settings), loop_factory=GrpcUvloop)
     except* SwarmError as group:
         failure = group

@@ -1,6 +1,6 @@
-"""The part of the worker that a node has while it belongs to a cluster: agent, session, credentials, role and logs.
+"""The worker components that run while the node is in a cluster: agent, session, credentials, role and logs.
 
-`main.py` takes it up at `init` and `join`, and gives it up at `leave`.
+`main.py` starts them at `init` and `join`, and stops them at `leave`.
 """
 
 import asyncio
@@ -47,13 +47,13 @@ from pyswarm.worker.volumes.kept import KeptVolumes
 log = logging.get_logger(__name__)
 
 LEAVE_GROUP_SECONDS = 15.0
-"""How long a leaving manager tries to be taken out of the consensus group."""
+"""How long a leaving manager tries to get removed from the Raft group."""
 
 
 async def take_up(
     paths: NodePaths, node: NodeRecord, settings: NodeSettings, runtime: RuntimeClient, networks: OwnNetworks
 ) -> "MemberPart":
-    """Return the part of this node, ready to run."""
+    """Return this node's cluster components, ready to run."""
     data_path = _look_at_data_path(paths, node)
     pool = ManagerPool([manager.addr for manager in node.managers], lambda: channel_credentials(paths.certificates))
     network = await networks.take_up(data_path, pool)
@@ -61,13 +61,13 @@ async def take_up(
 
 
 def _look_at_data_path(paths: NodePaths, node: NodeRecord) -> DataPath:
-    # Towards an address of its own the machine sends from that one; the advertised one may be a router's, though.
+    # A route to a local address has that address as its source; the advertised one may be a router's, though.
     towards = node.advertise_addr or (node.managers[0].addr if node.managers else "")
     return data_path_of(paths, address=node.data_path_addr, towards=towards)
 
 
 class MemberPart:
-    """Closes `pool` at its end. `runtime` and `network` outlive it."""
+    """Closes `pool` when it ends. `runtime` and `network` outlive it."""
 
     def __init__(
         self,
@@ -109,7 +109,7 @@ class MemberPart:
             node=describe_node(self._declared),
             layers=self._layers,
         )
-        # Of its own: a renewal drops its channel, and must not end the session it was asked for in.
+        # A separate pool: a renewal drops its channel, which must not end the current session.
         self._renewal_pool = ManagerPool(self._pool.addresses, lambda: channel_credentials(paths.certificates))
         self._credentials = Credentials(
             paths.certificates,
@@ -173,10 +173,10 @@ class MemberPart:
         await self._agent.remove_everything()
 
     async def end_tasks(self) -> None:
-        """Stop this node's tasks, then tell the managers, which run others in their place: never two at once.
+        """Stop this node's tasks, then notify the managers, which start replacements: no task ever runs twice at once.
 
-        They hear of one event, the node's loss, that is no fault of any task: were the tasks reported one by one, each
-        would count as one more restart, and some of the next ones would be sent to this node.
+        The managers see a single event, the loss of the node, which is no task's fault. If the tasks were reported one
+        by one, each would count as a restart, and some replacements would be scheduled on this node.
         """
         self._reporter.fall_silent()
         await _if_possible(self._sessions.withdraw())
@@ -185,19 +185,21 @@ class MemberPart:
         await _if_possible(self._sessions.say_goodbye(for_good=False))
 
     async def pause(self) -> None:
-        """Tell the managers that this daemon is about to be restarted: then they move no task meanwhile."""
+        """Notify the managers that this daemon is about to restart, so that they reschedule no task meanwhile."""
         await _if_possible(self._sessions.announce_restart())
 
     def _describe(self) -> NodeDescription:
-        """Describe the node for a new session. If it has another address by now, the next worker moves its tunnels."""
+        """Describe the node for a new session. If its address has changed, restart: the next worker moves
+        the tunnels.
+        """
         now = _look_at_data_path(self._paths, self._node)
         if now.address and (now.address, now.mtu) != (self._data_path.address, self._data_path.mtu):
-            log.warning("the node's way to the others has changed: beginning anew", address=now.address, mtu=now.mtu)
+            log.warning("the node's data path has changed: restarting", address=now.address, mtu=now.mtu)
             signal.raise_signal(signal.SIGTERM)
         return describe_node(self._declared, now if now.address else self._data_path)
 
     async def _leave_group(self) -> None:
-        """Ask this node's own manager, which alone has a manager's certificate. One that is locked does not answer."""
+        """Ask the local manager, which alone has a manager certificate. A locked manager does not respond."""
         request = raft_pb2.RaftLeaveRequest(node_id=self._node.node_id)
         async with asyncio.timeout(LEAVE_GROUP_SECONDS), open_unix_channel(self._paths.manager_socket) as channel:
             while len(self._pool.addresses) > 1:
@@ -205,12 +207,12 @@ class MemberPart:
                     await raft_pb2_grpc.RaftMembershipStub(channel).Leave(request, timeout=5)
                     return
                 except FailedPrecondition as error:
-                    # This node led: leadership has been handed on, the new leader answers the next time.
+                    # This node was the leader and has transferred leadership; the new leader handles the retry.
                     log.info("leaving the managers", reason=error.message)
                     await asyncio.sleep(0.5)
 
     async def _told(self, message: dispatcher_pb2.SessionMessage) -> None:
-        """What a session says besides tasks: who the managers are, and which role this node shall have."""
+        """Handle a session message: the list of managers and this node's desired role."""
         addresses = [manager.addr for manager in message.managers]
         if addresses:
             self._pool.update(addresses)
@@ -224,7 +226,7 @@ class MemberPart:
             self._role.want(RoleStanding(Role(message.desired_role), message.promotions))
 
     async def _settle(self, standing: RoleStanding) -> bool:
-        """Have pyswarmd start the manager, which has itself certified, or end it and remove its certificate."""
+        """Have pyswarmd start the manager, which obtains its certificate, or stop it and remove the certificate."""
         request = {"op": "role", "role": standing.role.name.lower(), "promotions": standing.promotions}
         answer = await self._tell(request)
         return answer is not None and answer["ok"]
@@ -238,8 +240,8 @@ class MemberPart:
 
 
 async def _if_possible(telling: Awaitable[None]) -> None:
-    """Tell the managers something before this part ends, whether or not they can be reached."""
+    """Notify the managers before shutting down; only log if they are unreachable."""
     try:
         await telling
     except (SwarmError, TimeoutError) as error:
-        log.warning("the managers could not be told", reason=str(error))
+        log.warning("failed to notify the managers", reason=str(error))

@@ -3,15 +3,15 @@
     pyswarmd [--root ROOT]
     pyswarmd [--root ROOT] --validate
 
-Starts, adopts and restarts this node's daemons, makes the node part of a cluster and takes it out again. When it is
-killed, the daemons and all containers go on; a new one adopts them. SIGTERM ends the daemons and leaves the containers,
-with their name server.
+Starts, adopts and restarts this node's daemons, and makes the node join and leave a cluster. If it is killed, the
+daemons and all containers keep running and its successor adopts them. SIGTERM stops the daemons and leaves the
+containers and their DNS server running.
 """
 
 import sys
 
 if __name__ == "__main__" or sys.argv[0].endswith("/pyswarmd"):
-    # asyncio does without, and OpenSSL would be an eighth of this process.
+    # asyncio works without ssl, and OpenSSL would take an eighth of this process's memory.
     sys.modules["ssl"] = None  # type: ignore[assignment]
 
 import argparse
@@ -66,7 +66,7 @@ async def supervise(paths: NodePaths) -> None:
 
 
 async def _restore_sockets(server: SupervisorServer, engine: EngineDaemon) -> None:
-    """Recreate the socket files that pyswarmd itself holds when somebody deletes them. Runs until cancelled."""
+    """Recreate pyswarmd's socket files if they are deleted. Runs until cancelled."""
     while True:
         await asyncio.sleep(SOCKET_CHECK_SECONDS)
         try:
@@ -86,13 +86,13 @@ def main() -> None:
     """Entry point of `pyswarmd`."""
     parser = argparse.ArgumentParser(prog="pyswarmd", description="the node supervisor")
     parser.add_argument("--root", default=None, help="where state and sockets live (PYSWARM_ROOT, /)")
-    parser.add_argument("--validate", action="store_true", help="check config.toml, and end")
+    parser.add_argument("--validate", action="store_true", help="check config.toml and exit")
     parser.add_argument("--can-notify", action="store_true", help="succeed: this version notifies systemd")
     arguments = parser.parse_args()
     if arguments.can_notify:
         return
     if arguments.validate:
-        # What reads the settings is more than the supervisor may need.
+        # Parsing the settings needs more imports than the supervisor may load.
         root = ["--root", arguments.root] if arguments.root else []
         os.execv(sys.executable, [sys.executable, "-m", "pyswarm.proto.settings_file", *root])
     logging.configure(component="pyswarmd")

@@ -1,9 +1,9 @@
-"""Remove what the worker daemon leaves behind that could not say goodbye: containers of tasks, network and secrets.
+"""Clean up after a worker daemon that did not shut down cleanly: task containers, networks and secrets.
 
     python -m pyswarm.worker.remains --root ROOT
 
-A one-shot that pyswarmd runs for `pyswarm leave` when the worker did not run, or was ended before it was done.
-Containers of one's own stay, and lose only the cluster's networks.
+A one-shot that pyswarmd runs for `pyswarm leave` when the worker was not running, or was killed before it finished.
+Standalone containers stay, and lose only the cluster's networks.
 """
 
 import asyncio
@@ -22,7 +22,7 @@ from pyswarm.worker.secrets.files import SecretFiles
 
 
 async def remove_remains(runtime: RuntimePort, network: Networks, secrets: SecretFiles) -> int:
-    """Leave nothing of any task; return how many containers there were. Nobody is left to wait for a grace period."""
+    """Remove all task state, without a stop grace period; return the number of containers."""
     tasks = [container.id for container in await runtime.containers() if "pyswarm.task" in container.config.labels]
     for container_id in tasks:
         try:
@@ -45,7 +45,7 @@ async def _remove(paths: NodePaths) -> dict[str, Any]:
 
 
 def main() -> None:
-    """Entry point: JSON options on standard input, JSON answer on standard output."""
+    """Entry point: JSON options on standard input, JSON result on standard output."""
     repair_timeouts()
     one_shot.run(lambda paths, _: asyncio.run(_remove(paths)), description="remove what a worker has left behind")
 

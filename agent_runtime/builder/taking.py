@@ -1,4 +1,6 @@
-"""Images without a Dockerfile: of a container as it is now, or of a tar; and what a container has changed."""
+"""`commit`, `import`, `export` and `diff`: create images from a container or a tar archive, and read a container's
+changes.
+"""
 
 import asyncio
 import os
@@ -71,7 +73,8 @@ class Taking:
         async with self.folders.scratch() as scratch, aclosing(flattened(layers, scratch)) as pieces:
             async for piece in pieces:
                 yield piece
-        # What vanishes is left out of a tar: one of a container that was removed meanwhile would only seem whole.
+        # Files that vanish are left out of the archive, so it would only look complete if the container was removed
+        # meanwhile.
         self.parts.inventory.entry(container_id)
 
     async def commit(self, request: pb.CommitContainerRequest) -> pb.BuildResult:
@@ -85,10 +88,10 @@ class Taking:
             base = await self.store.resolve(record.created.image_id)
             made, blobs = made_of(base.config), self.store.making.blobs_of(base)
             if len(made.stack) >= LAYERS_MAX:
-                remedy = "Begin anew with one layer: `pyswarm export` it, and `pyswarm import` that."
+                remedy = "Flatten it to one layer: `pyswarm export` the container, and `pyswarm import` the archive."
                 raise FailedPrecondition(f"the image would have more than {LAYERS_MAX} layers", remedy=remedy)
             await hold(made.stack)
-            # In its turn, so that it is neither started nor removed meanwhile.
+            # Hold the container's lock, so that it is neither started nor removed meanwhile.
             async with self._frozen(record, wanted=not request.no_pause), self.parts.turns.turn(record.id):
                 await to_its_end(partial(self._pack, record, scratch / "layer"), takes_long=True)
             stack = await Layering(self.store.making, hold).unpacked(made.stack, scratch / "layer")
@@ -112,11 +115,11 @@ class Taking:
         if not wanted or self.parts.inventory.record(record.id).phase is not Phase.RUNNING:
             yield
             return
-        # For the next daemon, if this one is killed meanwhile.
+        # Lets the next daemon unpause the container if this one is killed meanwhile.
         mark = self.folders.scratches / f"{PAUSED}{record.id}"
         mark.touch()
         try:
-            with suppress(FailedPrecondition):  # it has ended meanwhile
+            with suppress(FailedPrecondition):  # it has exited meanwhile
                 await self.adjustments.pause(record.id)
             yield
         finally:
@@ -145,7 +148,7 @@ class Taking:
                 # An empty tar is nothing but zeros.
                 if not is_archive(archive) and (not file.stat().st_size or any(archive.read(512))):
                     raise InvalidArgument(
-                        "what is to be imported is no tar", remedy="Give what `pyswarm export` writes."
+                        "the file to import is not a tar archive", remedy="Give what `pyswarm export` writes."
                     )
             (diff_id,) = await Layering(self.store.making, hold).unpacked((), file)
             made = with_layer(Made(), diff_id, self.clock.now(), comment=comment)
@@ -160,7 +163,7 @@ class Taking:
 
 
 def _own_config(record: Record) -> dict[str, Any]:
-    """Return what a container was given besides its image's. Labels by which it is known as a task stay its own."""
+    """Return the settings that a container adds to its image's. Labels that identify it as a task are left out."""
     config = record.config
     return {
         "Env": list(config.env),

@@ -1,4 +1,4 @@
-"""What the steps of one build work with."""
+"""Dependencies shared by the steps of one build."""
 
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
@@ -16,7 +16,7 @@ from pyswarm.proto.v1 import build_pb2 as pb
 
 @dataclass(frozen=True)
 class Tools:
-    """`tree` waits until the files of a stage or a context are there."""
+    """`tree` waits until the files of a stage or a context are available."""
 
     request: pb.BuildRequest
     plan: Plan

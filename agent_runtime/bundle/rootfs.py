@@ -1,7 +1,7 @@
-"""Write the part of a start program that assembles the rootfs: attach, mount, hide, protect, pivot. Pure.
+"""Write the steps of a start program that assemble the rootfs: attach, mount, mask, make read-only, pivot. Pure.
 
-Nothing here trusts a path: every target is opened with openat2 below the rootfs' own descriptor and mounts are moved
-onto that descriptor, so that a symbolic link in an image or a volume cannot redirect a mount.
+No path is trusted: every target is opened with openat2 below the rootfs descriptor, and mounts are moved onto the
+resulting descriptor, so a symlink in an image or a volume cannot redirect a mount.
 """
 
 import errno
@@ -23,14 +23,14 @@ _BOTH_EMPTY = n.MOVE_MOUNT_F_EMPTY_PATH | n.MOVE_MOUNT_T_EMPTY_PATH
 _EMPTY = ("ro", "nosuid", "nodev", "noexec", "size=0")
 _NO_ATTRIBUTES, _READ_ONLY = Attributes(), Attributes(n.MOUNT_ATTR_RDONLY)
 _KERNELS = ("/proc", "/sys", "/dev")
-"""The kernel's own trees must be where programs look for them, not behind a link of the image."""
+"""These must be at their real paths, not behind a symlink of the image."""
 
 
 def with_links_followed(spec: Spec, follow: Callable[[str], str]) -> Spec:
-    """Return the spec with every mount where the links of the rootfs lead to.
+    """Return the spec with each mount's destination resolved through the symlinks of the rootfs.
 
-    What is missing there is made then, which the kernel does not do behind a link. /etc/localtime is one, into time
-    zones that small images do not have. What another mount covers is not the rootfs' to tell, and left as it is.
+    A missing target can then be created, which the kernel does not do behind a symlink. For example, /etc/localtime
+    links to time zone files that small images lack. Destinations below another mount are left as they are.
     """
     found: list[Mount] = []
 
@@ -65,7 +65,7 @@ class RootfsWriter:
         )  # fmt: skip
 
     def pivot(self) -> None:
-        """Make the rootfs the root and let go of everything else."""
+        """Make the rootfs the root and detach all other mounts."""
         here = self._w.text(".")
         self._w.call("fchdir", self._root, label="enter the rootfs")
         self._w.call("pivot_root", here, here, label="make the rootfs the root")
@@ -73,10 +73,10 @@ class RootfsWriter:
         self._w.call("chdir", self._w.text("/"), label="enter the root directory")
 
     def change_root(self, kernel_mounts: Sequence[str]) -> None:
-        """Make the rootfs the root where it cannot be pivoted to: on a machine whose own root is its initramfs.
+        """Make the rootfs the root where pivot_root is impossible: on a host whose own root is its initramfs.
 
-        `kernel_mounts` are the places of the machine's /proc and /sys. One that stays below the new root would allow a
-        user namespace in there to mount another, with nothing hidden.
+        `kernel_mounts` are the mount points of the host's /proc and /sys. If one stayed mounted under the new root, a
+        user namespace in the container could mount another one without the masks.
         """
         here, none = self._w.text("."), ((errno.EINVAL, 0), (errno.ENOENT, 0))
         for path in kernel_mounts:
@@ -90,7 +90,7 @@ class RootfsWriter:
         self._set_attributes(mount or self._root, f"make {name} read-only", _READ_ONLY)
 
     def mount(self, mount: Mount) -> Slot:
-        """Mount a file system of its own (proc, tmpfs, ...); return the slot of the mount."""
+        """Mount a new file system (proc, tmpfs, ...); return the slot of the mount."""
         resolve = _NO_LINKS if mount.destination in _KERNELS else _IN_ROOT
         label = f"mount {mount.type} on {mount.destination}"
         attached = self.unattached(mount.type, mount.options, label, source=mount.source)
@@ -100,20 +100,20 @@ class RootfsWriter:
         return attached
 
     def _propagate(self, mount: Slot, wanted: Propagation | None, label: str) -> None:
-        """Choose which mounts of others appear in this one, and whose see ours."""
+        """Set the mount's propagation, if one is requested."""
         if wanted is not None:
             self._set_attributes(mount, label, propagation=wanted.flag, recursive=wanted.recursive)
             self._asked.append((mount, wanted, label))
 
     def propagate_all(self, wanted: Propagation, label: str) -> None:
-        """Choose the same for the rootfs, once it is the root. Mounts that were asked to be otherwise stay so."""
+        """Set the propagation of the rootfs, once it is the root. Mounts with an explicit propagation retain theirs."""
         self._set_attributes(self._root, label, propagation=wanted.flag, recursive=wanted.recursive)
         if wanted.recursive:
             for mount, own, words in self._asked:
                 self._set_attributes(mount, words, propagation=own.flag, recursive=own.recursive)
 
     def change(self, mount: Mount) -> None:
-        """Change the attributes of what is mounted already: the option `remount`."""
+        """Change the attributes of an existing mount (the `remount` option)."""
         options = mount_options.parse(mount.options)
         label, target = f"remount {mount.destination}", self._w.new_slot()
         self._open(mount.destination.lstrip("/") or ".", os.O_PATH, _IN_ROOT, label, target)
@@ -123,7 +123,7 @@ class RootfsWriter:
         self._propagate(target, options.propagation, label)
 
     def unattached(self, kind: str, options: Sequence[str], label: str, *, source: str = "") -> Slot:
-        """Make a mount that is nowhere yet. `source` is a block device, or a name that the list of mounts shows."""
+        """Create a detached mount. `source` is a block device, or the name shown in the mount table."""
         w = self._w
         context, attached = w.new_slot(), w.new_slot()
         w.call("fsopen", w.text(kind), n.FSOPEN_CLOEXEC, label=label, save=context)
@@ -144,8 +144,9 @@ class RootfsWriter:
         return attached
 
     def bind(self, mount: Mount, source: Slot, is_directory: bool) -> None:
-        """Attach a detached copy of something of the machine, making the target if it is missing. What its options ask
-        for is so already."""
+        """Attach a detached bind mount from the host, creating the target if it is missing. Its options are already
+        applied.
+        """
         target = self.directory(mount.destination) if is_directory else self.file(mount.destination)
         label = f"mount {mount.source or 'what was asked for'} on {mount.destination}"
         self._w.call("move_mount", source, self._empty, target, self._empty, _BOTH_EMPTY, label=label)
@@ -184,7 +185,7 @@ class RootfsWriter:
         self._open(relative, os.O_PATH, _IN_ROOT, label, found, skip=3, tolerated=((errno.ENOENT, 0),))
         create = os.O_CREAT | os.O_WRONLY | os.O_NONBLOCK | os.O_NOCTTY
         self._open(relative, create, _IN_ROOT, f"make the file {path}", made, mode=0o644)
-        # What is open for writing keeps the rootfs from becoming read-only.
+        # A file that is open for writing prevents making the rootfs read-only.
         self._w.call("close", made, label=f"make the file {path}")
         self._open(relative, os.O_PATH, _IN_ROOT, label, found)
         return found
@@ -215,20 +216,21 @@ class RootfsWriter:
         self._w.call("move_mount", clone, self._empty, target, self._empty, _BOTH_EMPTY, label=label)
 
     def share(self, folder: Slot, mount: Mount) -> Slot:
-        """Make a mount of a directory right below a mounted tmpfs, in place of a tmpfs of its own."""
+        """Bind-mount a subdirectory of a mounted tmpfs, instead of mounting a separate tmpfs."""
         w, name = self._w, self._w.text(os.path.basename(mount.destination))
         options, label, part = mount_options.parse(mount.options), f"mount {mount.destination}", w.new_slot()
         mode = next(int(option[5:], 8) for option in options.data if option.startswith("mode="))
         w.call("mkdirat", folder, name, mode, label=label)
         w.call("open_tree", folder, name, n.OPEN_TREE_CLONE | n.OPEN_TREE_CLOEXEC, label=label, save=part)
-        attributes = Attributes(options.attributes.set, n.MOUNT_ATTR_ATIME)  # for the usual way to note accesses
+        attributes = Attributes(options.attributes.set, n.MOUNT_ATTR_ATIME)  # resets to the default, relatime
         self._set_attributes(part, label, attributes)
         w.call("move_mount", part, self._empty, folder, name, n.MOVE_MOUNT_F_EMPTY_PATH, label=label)
         return part
 
     def attach_empty(self, sysfs: Slot, point: str) -> None:
-        """Attach an empty directory to `point`: the one that sysfs has for cgroups to be mounted on, before they are.
-        Nobody can make anything in it, whatever rights he has."""
+        """Attach an empty directory to `point`: sysfs's fs/cgroup, before cgroups are mounted on it. No process can
+        create anything in it, whatever its privileges.
+        """
         w, label, empty = self._w, "find an empty directory", self._w.new_slot()
         w.call(
             "open_tree", sysfs, w.text("fs/cgroup"), n.OPEN_TREE_CLONE | n.OPEN_TREE_CLOEXEC, label=label, save=empty
@@ -252,8 +254,9 @@ class RootfsWriter:
             w.call("move_mount", cover, self._empty, target, self._empty, _BOTH_EMPTY, label=label)
 
     def attach_here(self) -> Slot:
-        """Attach an empty file system, and over it the rootfs, to the working directory, which is the rootfs' own on
-        the machine; return the slot of the empty one. Needs no right to look up any path."""
+        """Attach an empty file system, and the rootfs over it, to the working directory, which is the rootfs directory
+        on the host. Needs no permission to look up a path. Returns the slot of the empty file system.
+        """
         w, here = self._w, (n.AT_FDCWD, self._empty, _BOTH_EMPTY)
         empty = self.unattached("tmpfs", _EMPTY, "make an empty file system")
         w.call("move_mount", empty, self._empty, *here, label="make an empty file system")
@@ -272,8 +275,9 @@ class RootfsWriter:
             w.call("move_mount", cover, self._empty, target, self._empty, _BOTH_EMPTY, label=label)
 
     def _look_for_cover(self, path: str, label: str, *, file_calls: int) -> Slot:
-        """Open what is to be hidden. `file_calls` calls that cover a file follow, then two that cover a directory:
-        those that do not fit are passed over, and all of them where there is nothing to hide."""
+        """Open a path to be masked. `file_calls` calls that mask a file follow, then two that mask a directory. Those
+        for the other type are skipped, and all are skipped if the path does not exist.
+        """
         target, relative = self._w.new_slot(), path.lstrip("/")
         self._open(
             relative, os.O_PATH | os.O_DIRECTORY, _NO_LINKS, label, target,

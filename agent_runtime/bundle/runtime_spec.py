@@ -1,8 +1,8 @@
-"""The OCI runtime specification's `config.json` for Linux, in frozen records named as the specification names them.
+"""The OCI runtime specification's `config.json` for Linux, as frozen records with the specification's names.
 
-What runs and where its files are; namespaces, devices, filters and resources are in `spec_linux.py`. `compile.py`
-turns it into system calls. 0, "" or () means "not given", which for every limit of the
-specification is the same as the kernel's default.
+This module has the process and its mounts; namespaces, devices, seccomp and resources are in `spec_linux.py`.
+`compile.py` turns a spec into system calls. 0, "" or () means "not given", which for every limit is the same as the
+kernel's default.
 """
 
 from typing import Any
@@ -104,7 +104,7 @@ class Hook(msgspec.Struct, frozen=True):
     path: str
     args: tuple[str, ...] = ()
     env: tuple[str, ...] | None = None
-    """None: that of whoever calls the runtime."""
+    """None: inherit the environment of the runtime's caller."""
     timeout: int | None = None
 
 
@@ -137,12 +137,12 @@ def encode(spec: Spec) -> bytes:
 
 
 def decode(text: bytes) -> Spec:
-    """Read a config.json of our own; raises msgspec.ValidationError."""
+    """Read a config.json that the daemon wrote; raises msgspec.ValidationError."""
     return msgspec.json.decode(text, type=Spec)
 
 
 def decode_config(text: bytes) -> Spec:
-    """Read anybody's config.json: null stands for "not given", as Go writes it. Raises msgspec.MsgspecError."""
+    """Read a third party's config.json, where null means "not given", as Go writes it. Raises msgspec.MsgspecError."""
     return msgspec.convert(_without_nulls(msgspec.json.decode(text)), Spec)
 
 

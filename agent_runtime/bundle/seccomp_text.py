@@ -1,6 +1,6 @@
-"""A seccomp profile in Docker's format becomes the `linux.seccomp` of one container. Pure.
+"""Convert a seccomp profile in Docker's format to the `linux.seccomp` object of one container. Pure.
 
-Docker's rules may hold only with some capabilities, architectures or kernels; the runtime spec has no such conditions.
+Docker's rules can be conditional on capabilities, architectures or kernel versions; the OCI spec has no conditions.
 """
 
 from collections.abc import Collection
@@ -13,7 +13,7 @@ from pyswarm.agent_runtime.bundle.spec_linux import Seccomp, SyscallArgument, Sy
 from pyswarm.proto.errors import InvalidArgument
 
 _NATIVE = {"x86_64": ("amd64", "SCMP_ARCH_X86_64"), "aarch64": ("arm64", "SCMP_ARCH_AARCH64")}
-"""As a rule's conditions and as the list of architectures call a machine."""
+"""An architecture's name in a rule's conditions, and in the list of architectures."""
 _ARGUMENTS = range(6)
 
 
@@ -87,7 +87,7 @@ def _holds(rule: _Rule, capabilities: Collection[str], machine: str, kernel: tup
 
 def _check(profile: _Profile, rules: list[_Rule]) -> None:
     for action in (profile.default_action, *(rule.action for rule in rules)):
-        if action not in SECCOMP_ACTIONS or action == "SCMP_ACT_NOTIFY":  # nobody would listen
+        if action not in SECCOMP_ACTIONS or action == "SCMP_ACT_NOTIFY":  # there is no listener
             raise ValueError(f"the action {action!r} is not supported")
     for number in (profile.default_errno_ret, *(rule.errno_ret for rule in rules)):
         if not 0 <= (number or 0) < 2**16:

@@ -44,7 +44,7 @@ class PidsLimit(msgspec.Struct, frozen=True):
 
 
 class DeviceRule(msgspec.Struct, frozen=True, omit_defaults=True):
-    """What may be done with devices; -1 or nothing stands for every number."""
+    """A device cgroup rule; -1 or an absent number is a wildcard."""
 
     allow: bool = False
     type: str = "a"

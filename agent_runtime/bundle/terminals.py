@@ -1,6 +1,6 @@
-"""A container's terminal: opened in its own devpts, so that it has a name in there. Pure.
+"""Write the steps that open a container's terminal in its own devpts, so that it has a name there. Pure.
 
-The command line's child opens it and has its parent fetch the other end; a child of the daemon's is given one.
+A child of the OCI CLI opens the terminal and its parent fetches the master; the daemon passes one to its children.
 """
 
 import os
@@ -12,9 +12,9 @@ from pyswarm.agent_runtime.kernel import numbers as n
 from pyswarm.agent_runtime.kernel.program import Slot, Writer
 
 HOOKS, CONSOLE = b"H", b"C"
-"""What a child says on `sync` where it waits for its parent; LISTENER and READY are the others."""
+"""Bytes that a child writes to `sync` when it waits for its parent; the others are LISTENER and READY."""
 CONSOLE_MASTER = 900
-"""The child's descriptor of the terminal's other end, for the parent to fetch."""
+"""The child's descriptor of the terminal's master, for the parent to fetch."""
 
 
 def open_terminal(w: Writer, rootfs: RootfsWriter, process: Process, sync: Slot, terminals: Slot | None) -> None:

@@ -1,6 +1,6 @@
-"""What a container's `Tuning` is as `linux.resources`, and what an update makes of it. Pure.
+"""Convert a container's `Tuning` to `linux.resources`, and apply updates to it. Pure.
 
-Which files that is on which version of cgroups is `cgroup_files.py`'s to say.
+`cgroup_files.py` maps the resources to the files of each cgroup version.
 """
 
 from collections.abc import Collection, Mapping
@@ -55,7 +55,7 @@ def resources_of(tuning: Tuning, numbers: Mapping[str, tuple[int, int]]) -> Reso
 
 
 def is_apart(tuning: Tuning) -> bool:
-    """Whether it needs more of cgroups than the parent of ordinary containers has."""
+    """Whether it needs cgroup controllers or a parent that the default parent cgroup does not provide."""
     return bool(
         tuning.cgroup_parent
         or tuning.cpuset_cpus

@@ -1,4 +1,4 @@
-"""Who a container runs as: `user[:group]`, looked up in the image's own passwd and group files. Pure."""
+"""Resolve a container's `user[:group]` in the image's passwd and group files. Pure."""
 
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
@@ -19,10 +19,10 @@ class ResolvedUser:
 
 
 def resolve(wanted: str, passwd: str, group: str, added: Sequence[str] = ()) -> ResolvedUser:
-    """Return ids, additional groups and home directory of `wanted`: "", `name`, `uid`, `name:group`, `uid:gid`.
+    """Return the IDs, additional groups and home directory of `wanted`: "", `name`, `uid`, `name:group`, `uid:gid`.
 
-    `added` are groups besides those. A name must be in the image; a number need not. A side of the colon that is empty
-    was not asked for: `${UID}:${GID}` often is `1000:`, since shells do not export GID. Raises InvalidArgument.
+    `added` are further groups. A name must exist in the image; a number need not. An empty side of the colon counts as
+    not given: `${UID}:${GID}` often expands to `1000:`, since shells do not export GID. Raises InvalidArgument.
     """
     name, _, group_name = wanted.partition(":")
     entry = _find(_rows(passwd, 4), name or "0")
@@ -45,10 +45,10 @@ def resolve(wanted: str, passwd: str, group: str, added: Sequence[str] = ()) -> 
 
 
 def with_whole_environment(process: Process, passwd: str, *, sockets: int = 0) -> Process:
-    """Add what is missing, as runc and crun do: HOME, the user's, `/` if there is none; how many `sockets` there are
-    to listen on, if any: sd_listen_fds(3).
+    """Add missing variables, as runc and crun do: HOME (the user's, or `/`), and those of sd_listen_fds(3) if there are
+    `sockets`.
 
-    Of two variables with the same name the later stays: programs would see the first.
+    Of two variables with the same name only the later is retained, because programs would see the first.
     """
     env = {line.partition("=")[0]: line for line in process.env}
     if "HOME" not in env:
@@ -60,11 +60,11 @@ def with_whole_environment(process: Process, passwd: str, *, sockets: int = 0) -
 
 
 def with_rights(process: Process) -> Process:
-    """Give root all capabilities of its bounding set and any other user none, as Docker does: what that one may regain
-    by executing something stays bounded.
+    """Give root all capabilities of its bounding set and any other user none, as Docker does. The bounding set still
+    limits what that user can regain through execve.
 
-    Its own group is one of the additional ones, too: else a program that changes its group, as set-group-id ones do,
-    would get at what is closed to the first one (CVE-2022-36109).
+    The primary group is also added to the additional groups. Otherwise a program that changes its group, as setgid
+    programs do, could access files that are denied to the primary group (CVE-2022-36109).
     """
     names = process.capabilities.bounding
     held = names if process.user.uid == 0 else ()
@@ -87,9 +87,9 @@ def _group(name: str, rows: list[list[str]]) -> int:
 
 
 def _rows(text: str, columns: int) -> Iterable[list[str]]:
-    """Yield the rows that have at least so many columns, all from the third on to there numbers.
+    """Yield the rows that have at least `columns` columns, of which the third and later ones are numbers.
 
-    Images made from nothing often have files written by hand, without the columns that nobody reads.
+    Images built from scratch often have handwritten files that omit the unused columns.
     """
     for line in text.splitlines():
         row = line.strip().split(":")

@@ -1,7 +1,7 @@
-"""Say no to a config.json that could never become a container, naming the field. Pure.
+"""Validate a config.json, naming the field in each error. Pure.
 
-What decoding has checked (types, required members) is not repeated. What only the kernel or the disk can tell is
-found when the start program runs, whose operations name their fields as well. `validate_linux.py` does the `linux`
+What decoding has checked (types, required fields) is not repeated. Problems that only the kernel or the disk can detect
+show when the start program runs, whose operations name their fields too. `validate_linux.py` validates the `linux`
 object.
 """
 
@@ -26,7 +26,7 @@ _LONGEST_TEXT = 131_071
 
 
 class InvalidConfig(InvalidArgument):
-    """A config.json that cannot work; `field` says which member."""
+    """An invalid config.json; `field` names the offending field."""
 
     code = "invalid-config"
     remedy = "Correct the bundle's config.json: `pyswarm-oci spec` writes one that works."
@@ -79,7 +79,7 @@ def validate_process(process: Process, *, at: str = "process") -> None:
         number(f"{at}.consoleSize.width", process.console_size.width, 0, 65535)
     _priorities(process, at)
     text(f"{at}.apparmorProfile", process.apparmor_profile)
-    # Without a word, a container would run with less protection than was asked for.
+    # Ignoring it would silently run the container with less protection than requested.
     if process.selinux_label:
         reject(f"{at}.selinuxLabel", "is not supported: leave it out")
 

@@ -1,4 +1,4 @@
-"""Say no to a `linux` object that could never become a container, naming the field. Pure; see `validate.py`."""
+"""Validate the `linux` object of a config.json, naming the field in each error. Pure; see `validate.py`."""
 
 import re
 
@@ -28,7 +28,7 @@ _NOTIFY = "SCMP_ACT_NOTIFY"
 _DENYING = frozenset({
     "SCMP_ACT_KILL", "SCMP_ACT_KILL_PROCESS", "SCMP_ACT_KILL_THREAD", "SCMP_ACT_TRAP", "SCMP_ACT_ERRNO",
 })  # fmt: skip
-_UNANSWERED = "nobody could answer the call `write` with which the agent's listener is handed over"
+_UNANSWERED = "cannot notify on `write`: that call passes the listener to the agent, so it could never be answered"
 
 
 def validate_linux(spec: Spec) -> None:
@@ -119,7 +119,7 @@ def _devices(linux: Linux) -> None:
 
 
 def _sysctl(key: str, value: str, kinds: set[str]) -> None:
-    """Only what belongs to a namespace of the container may be set: all else is the whole machine's."""
+    """Allow only sysctls of one of the container's namespaces; any other would change the whole host."""
     field, dotted = f"linux.sysctl.{key}", key.replace("/", ".")
     text(field, value)
     if not _SYSCTL.fullmatch(key):
@@ -203,7 +203,7 @@ def _seccomp(seccomp: Seccomp) -> None:
 
 
 def _start_behind(seccomp: Seccomp, process: Process) -> None:
-    """Refuse a filter behind which nothing could begin: the child might not even be able to tell why."""
+    """Reject a filter that would prevent the start, as the child might not even be able to report why."""
     listener = any(rule.action == _NOTIFY for rule in seccomp.syscalls)
     for name in needed_behind_filter(process, listener=listener):
         if _denies(seccomp, name):

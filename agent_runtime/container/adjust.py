@@ -1,6 +1,6 @@
-"""Change a container while it runs: let it stand still and go on, give it other limits, note how well it is.
+"""Change a running container: pause and unpause it, update its limits, record its health.
 
-A pause is nothing but a state of its cgroup, which outlives daemon and spawner; limits are written down besides.
+A pause is only a state of the cgroup, which outlives the daemon and the spawner. Limits are also written to disk.
 """
 
 import asyncio
@@ -31,7 +31,7 @@ class Adjustments:
         self._state = preparer.state
 
     async def pause(self, container_id: str) -> pb.Container:
-        """Freeze every process of a running container; returns when all stand still."""
+        """Freeze every process of a running container; returns when all are frozen."""
 
         async def pause(entry: Entry) -> None:
             grant(entry.record, Wish.PAUSE)
@@ -40,7 +40,7 @@ class Adjustments:
         return await self._turns.in_turn(container_id, pause)
 
     async def unpause(self, container_id: str) -> pb.Container:
-        """Let a paused container go on."""
+        """Resume a paused container."""
 
         async def unpause(entry: Entry) -> None:
             grant(entry.record, Wish.UNPAUSE)
@@ -78,9 +78,13 @@ class Adjustments:
         return await self._turns.in_turn(request.id, update)
 
     def report_health(self, container_id: str, health: pb.ContainerHealth) -> pb.Container:
-        """Note what a running container's checks have found; tell when it is another status. Raises NotFound."""
+        """Record a running container's health check result, and emit an event if its status changed. Raises
+        NotFound.
+        """
         if health.status not in HEALTH_STATUSES:
-            raise InvalidArgument(f"there is no health {health.status!r}", remedy=f"Say {', '.join(HEALTH_STATUSES)}.")
+            raise InvalidArgument(
+                f"there is no health {health.status!r}", remedy=f"Use one of: {', '.join(HEALTH_STATUSES)}."
+            )
         entry = self._inventory.entry(container_id)
         grant(entry.record, Wish.CHECK)
         before = entry.record.health
@@ -126,7 +130,7 @@ def _changed(present: types.Resources, request: pb.UpdateContainerRequest) -> ty
         if request.HasField(field):
             setattr(limits, field, getattr(request, field))
     if request.HasField("pids") and not request.pids:
-        limits.pids = PIDS_MAX  # whoever takes the limit away does not ask for the default one
+        limits.pids = PIDS_MAX  # removing the limit means unlimited, not the default limit
     if limits.swap_bytes < -1:
         raise InvalidArgument(
             "Minimum memoryswap limit should be larger than memory limit, see usage", remedy="Give -1 for no limit."

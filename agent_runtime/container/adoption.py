@@ -1,4 +1,4 @@
-"""Containers outlive daemon and spawner: take over what others have left, and go on where one of them is lost."""
+"""Adopt the containers of a previous daemon, and recover when the spawner dies. Containers outlive both."""
 
 import asyncio
 import os
@@ -24,7 +24,7 @@ log = get_logger(__name__)
 
 
 class Adoption:
-    """`tasks` owns what nobody waits for."""
+    """`tasks` owns the background tasks."""
 
     def __init__(
         self,
@@ -82,7 +82,7 @@ class Adoption:
             self._endings.follow_up(entry, Do.WATCH)
 
     async def _reclaim_terminal(self, entry: Entry) -> None:
-        """Read on from the terminal that the spawner has kept."""
+        """Resume reading from the terminal that the spawner has held open."""
         try:
             terminal = await self._spawner.terminal(entry.record.id)
         except SwarmError as error:
@@ -96,7 +96,7 @@ class Adoption:
         entry.open_output(self._clock, terminal)
 
     def _sweep_cgroups(self) -> None:
-        """Remove cgroups of containers that do not run: a start that was cut short, a removal that was."""
+        """Remove the cgroups of containers that are not running, left by an interrupted start or removal."""
         for name in self._cgroups.names():
             entry = self._inventory.find(name)
             if entry is None or not entry.record.is_alive:
@@ -109,7 +109,7 @@ class Adoption:
                     log.error("cannot remove a left-over cgroup", container=name, error=error)
 
     def on_spawner_lost(self) -> None:
-        """The spawner died: watch its containers ourselves, and get another one for those to come."""
+        """The spawner died: watch its containers directly, and start a new spawner for future ones."""
         for entry in self._inventory:
             if entry.record.phase in (Phase.RUNNING, Phase.PAUSED):
                 self._endings.watch_orphan(entry)
@@ -118,7 +118,7 @@ class Adoption:
         self._tasks.create_task(self._reconnect())
 
     async def _let_go_in_turn(self, entry: Entry) -> None:
-        """It ended with the spawner: its start will make another one."""
+        """The held child died with the spawner; a start will create a new one."""
         async with entry.turn:
             await self._launcher.let_go(entry)
 

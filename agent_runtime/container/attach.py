@@ -1,7 +1,7 @@
-"""Being attached to a running container: hear what it says from now on, write to its input, resize its terminal.
+"""Attach to a running container: stream its output from now on, write to its stdin, resize its terminal.
 
-Output comes from its log, or from the taps of a driver that keeps none here: the container never waits for those who
-are attached. Several may be at once; what they write is mixed in the order of its arrival, as on Docker.
+Output comes from its log, or from the taps of a log driver that stores nothing locally, so the container never waits
+for attached clients. Several clients may attach at once; their input is interleaved in order of arrival, as in Docker.
 """
 
 import os
@@ -15,7 +15,7 @@ from pyswarm.proto.v1 import runtime_pb2 as pb
 
 
 class Attachment:
-    """One who is attached. `kill` sends a signal to a container by its id."""
+    """One attached client. `kill` sends a signal to a container by its ID."""
 
     def __init__(
         self, entry: Entry, config: pb.AttachConfig, kill: Callable[[str, str], Awaitable[object]], events: Events
@@ -32,7 +32,7 @@ class Attachment:
         events.tell("attach", entry.record)
 
     async def hear(self) -> AsyncIterator[pb.ExecOutput]:
-        """Yield its pid, then what it says, then how it ended."""
+        """Yield the container's PID, then its output, then its exit status."""
         entry = self._entry
         yield pb.ExecOutput(pid=entry.record.process.pid if entry.record.process is not None else 0)
         while (heard := await self._listener.next()) is not None:
@@ -43,7 +43,9 @@ class Attachment:
             yield pb.ExecOutput(end=pb.ExecEnd(exit_code=outcome.exit_code, error=outcome.error))
 
     async def feed(self, inputs: AsyncIterator[pb.ExecInput]) -> None:
-        """Tell the container what the caller sends. Its input has no end: others may attach after this one."""
+        """Forward the client's input to the container. Stdin is never closed, because other clients may
+        attach later.
+        """
         async for message in inputs:
             kind = message.WhichOneof("kind")
             if kind == "data" and self._stdin is not None:

@@ -1,7 +1,7 @@
-"""Create, start and remove containers, and wait for them, in their turns.
+"""Create, start, wait for and remove containers, each operation under the container's lock.
 
-Their records are `inventory`'s, their end is `endings`', stopping them is `stopping`'s. `life` decides what may be done
-when.
+`inventory.py` holds their records, `exits.py` handles their exits and `stopping.py` stops them. `lifecycle.py` decides
+which operation is allowed in which phase.
 """
 
 import asyncio
@@ -29,7 +29,7 @@ from pyswarm.proto.v1 import runtime_pb2 as pb
 
 _OF_A_TASK = "the service's spec"
 _NOT_STARTED = 128
-"""Docker's exit code for a start that has failed before the program was looked for."""
+"""Docker's exit code for a start that failed before the program was looked up."""
 
 
 class Containers:
@@ -64,8 +64,9 @@ class Containers:
         self._tasks = tasks
 
     async def create(self, container_id: str, config: pb.ContainerConfig) -> pb.Container:
-        """Make a container and bring it to the point of its start; one that exists with the same config is returned as
-        it is. A restartable one is nothing but files until it is started."""
+        """Create a container and hold it ready to start. An existing one with the same config is returned as it is. A
+        restartable container is only files until it is started.
+        """
         check_id(container_id)
         if (same := self._existing(container_id, config)) is not None:
             return same.record.to_message()
@@ -76,7 +77,7 @@ class Containers:
 
     async def _create_to_last(self, container_id: str, config: pb.ContainerConfig) -> pb.Container:
         entry = await self._create(container_id, config)
-        entry.spec = None  # each start has a network of its own
+        entry.spec = None  # each start gets a new network namespace
         async with entry.turn:
             self._inventory.check_present(entry)
             await self._kept.fill(entry.record)
@@ -88,15 +89,15 @@ class Containers:
                 failure = error
         await self._remove_in_turn(entry, Wish.REMOVE_BY_FORCE, with_volumes=True)
         raise FailedPrecondition(
-            f"this node's disk does not take container {container_id}: {failure.strerror}",
-            remedy=f"Make room, or have the disk repaired: `df -h {self._state.root}`.",
+            f"failed to write container {container_id} to this node's disk: {failure.strerror}",
+            remedy=f"Free disk space, or repair the disk: `df -h {self._state.root}`.",
         ) from failure
 
     async def run(self, container_id: str, config: pb.ContainerConfig, *, remove: bool) -> pb.Container:
-        """Make a container and run it; return it when it has stopped, and is gone if it was to be removed then.
+        """Create and run a container; return it when it has stopped and, with `remove`, has been removed.
 
-        Nothing is held on the way, which makes it the shortest one; what it leaves on disk is erased after it is gone.
-        When the caller goes away, the container is left as it is. Raises as `create` and `start` do.
+        This is the fastest path, as the container is never held; its files are erased in the background afterwards. If
+        the caller disconnects, the container is left as it is. Raises the same errors as `create` and `start`.
         """
         check_id(container_id)
         entry = self._existing(container_id, config) or await self._create(container_id, config)
@@ -107,7 +108,7 @@ class Containers:
             entry.goes_at_its_end = False
 
     async def _live(self, entry: Entry) -> Record:
-        """Take a container through the rest of its life; return how it ended."""
+        """Start a container and wait for it to exit; return its final record."""
         try:
             await self._start_in_turn(entry)
             await entry.ended.wait()
@@ -133,7 +134,7 @@ class Containers:
             parse_signal(config.stop_signal)
         settings_of(config)
         await self._kept.make(record)
-        # Somebody else may have created it while the image was looked up; from here on nobody can.
+        # Another caller may have created it while the image was resolved. There is no await from here on.
         if (same := self._existing(container_id, config)) is not None:
             return same
         self._state.create(record)
@@ -158,11 +159,11 @@ class Containers:
             return entry.record.to_message()
 
     async def start(self, container_id: str, network: pb.StartContainerInRequest | None = None) -> pb.Container:
-        """Run a created container; returns once its program was executed. A running one is left alone.
+        """Start a created container; return once its program has been executed. A running one is left alone.
 
-        A container that cannot be started is stopped for good, with the reason in `error`; the same reason is
-        raised as FailedPrecondition. A restartable one stays created then; it may have stopped before, and be given
-        another `network`.
+        A container that cannot be started is stopped permanently, with the reason in `error`; the same reason is raised
+        as FailedPrecondition. A restartable one stays created instead. It may also be started after it has stopped, and
+        with a different `network`.
         """
         entry = self._inventory.entry(container_id)
         if network is not None and not entry.record.config.restartable:
@@ -205,7 +206,7 @@ class Containers:
         self._endings.follow_up(entry, self._inventory.learn(entry, Started(started.process, started.at)))
 
     async def note_failed_start(self, container_id: str, reason: str) -> pb.Container:
-        """Leave a restartable container that stands as a start leaves it that has failed for `reason`."""
+        """Record a start that failed for `reason` on a restartable container that is not running."""
 
         async def fail(entry: Entry) -> None:
             if entry.record.config.restartable and grant(entry.record, Wish.START) is Do.LAUNCH:
@@ -215,7 +216,7 @@ class Containers:
         return await self._turns.in_turn(container_id, fail)
 
     async def in_turn(self, container_id: str) -> pb.Container:
-        """Return a container once what is being done to it is over."""
+        """Return a container once the operations in progress on it have finished."""
         async with self._turns.turn(container_id) as entry:
             return entry.record.to_message()
 
@@ -231,7 +232,7 @@ class Containers:
         return await self._turns.in_turn(container_id, lambda entry: renewals.rename(self._inventory, entry, name))
 
     def resize(self, container_id: str, size: pb.TerminalSize) -> pb.Container:
-        """Tell the terminal of a running container its size; one without a terminal does not mind."""
+        """Resize the terminal of a running container; does nothing if it has none."""
         entry = self._inventory.entry(container_id)
         grant(entry.record, Wish.RESIZE)
         if entry.terminal is not None:
@@ -240,9 +241,9 @@ class Containers:
         return entry.record.to_message()
 
     async def remove(self, container_id: str, *, force: bool, with_volumes: bool = False) -> None:
-        """Remove a container and everything of it. A running one is killed with `force`, refused without.
+        """Remove a container and all its files. A running one is killed with `force`, and rejected without.
 
-        `with_volumes`: also the anonymous volumes that it has kept, unless another container has them.
+        `with_volumes`: also remove its anonymous volumes, unless another container uses them.
         """
         wish = Wish.REMOVE_BY_FORCE if force else Wish.REMOVE
         entry = self._inventory.entry(container_id)
@@ -264,7 +265,7 @@ class Containers:
             left = [self._state.discard(entry.record.id)]
             entry.dismiss_audience(None)
             entry.close()
-            # Docker tells of the end of the volumes before that of their container.
+            # Docker emits the volumes' destroy events before the container's.
             left += self._kept.take_away_anonymous(entry.record) if with_volumes else ()
             self._inventory.drop(entry)
         for discarded in left:
@@ -274,7 +275,9 @@ class Containers:
                 await asyncio.to_thread(remove_tree, discarded)
 
     def close(self) -> None:
-        """Let go of all containers; they go on. What is under way is cut short: the next daemon cleans up."""
+        """Detach from all containers; they keep running. Operations in progress are cancelled; the next daemon cleans
+        up.
+        """
         self._turns.close()
         for entry in self._inventory:
             entry.abandon()

@@ -1,7 +1,7 @@
-"""The end of containers: hear of it, save what they leave behind, tell who waits, clear up.
+"""Handle container exits: save the last output and the exit status, wake waiters, clean up.
 
-It is handled as soon as it is known, whoever has the container's turn. The spawner tells of it; for a container that
-has outlived its spawner, the kernel does.
+An exit is handled as soon as it is known, without taking the container's lock. The spawner reports it, or the kernel
+does for a container that has outlived its spawner.
 """
 
 import asyncio
@@ -27,7 +27,7 @@ log = get_logger(__name__)
 
 
 class Endings:
-    """`tasks` owns what nobody waits for."""
+    """`tasks` owns the background tasks."""
 
     def __init__(
         self,
@@ -53,7 +53,9 @@ class Endings:
         self._tasks = tasks
 
     def on_exit(self, container_id: str, ended: ExitRecord | None) -> None:
-        """The spawner says that a container has ended; how, it has written down, and mostly says as well."""
+        """The spawner reports a container's exit. It has written the exit record to disk, and mostly passes
+        it as well.
+        """
         self._on_exit(container_id, Exited(ended))
 
     def _on_exit(self, container_id: str, exited: Exited) -> None:
@@ -64,7 +66,7 @@ class Endings:
             self.follow_up(entry, self._inventory.learn(entry, HasExited(exited)))
 
     def follow_up(self, entry: Entry, do: Do) -> None:
-        """Do what has to be done after a container was started, or has ended."""
+        """Carry out the state machine's action after a container has started or exited."""
         if do is Do.SETTLE:
             self._tasks.create_task(self._settle(entry))
         elif do is Do.WATCH:
@@ -75,7 +77,7 @@ class Endings:
             self.release(entry.record.id)
 
     def watch_orphan(self, entry: Entry) -> None:
-        """Hear of the end of a container whose spawner is gone."""
+        """Watch for the exit of a container whose spawner is gone."""
         container_id = entry.record.id
         if entry.pidfd is None or self._state.exit_record(container_id) is not None:
             self._on_exit(container_id, Exited())
@@ -91,10 +93,10 @@ class Endings:
         try:
             await self._spawner.release(container_id)
         except SwarmError as error:
-            log.info("the spawner died before it could be told to forget", container=container_id, error=error)
+            log.info("failed to release the container: the spawner has died", container=container_id, error=error)
 
     async def _settle(self, entry: Entry) -> None:
-        """Save what a container left behind: its last output, its exit code, whether memory ran out."""
+        """Save an exited container's last output, exit code and OOM kills, then remove its cgroup."""
         container_id, exited = entry.record.id, entry.record.exited
         assert exited is not None, container_id
         record = exited.record or self._state.exit_record(container_id)
@@ -117,7 +119,7 @@ class Endings:
         entry.cleaned.set()
 
     def end_without_remains(self, entry: Entry, outcome: Ending) -> None:
-        """Note the end of a container that never ran, or of which nothing is left to be cleared up."""
+        """Record the end of a container that never ran, or that has nothing left to clean up."""
         self._end(entry, outcome, write=True)
         entry.cleaned.set()
 
@@ -126,8 +128,8 @@ class Endings:
             if write:
                 self._state.write_outcome(entry.record.id, outcome)
         except OSError as error:
-            # It is stopped all the same; after a restart its exit record says so again.
-            log.error("cannot write down how a container ended", container=entry.record.id, error=error)
+            # It is stopped regardless; after a daemon restart, its exit record shows that again.
+            log.error("failed to write the container's exit status", container=entry.record.id, error=error)
         if self._inventory.learn(entry, Ended(outcome)) is Do.CLOSE:
             entry.close()
 
@@ -137,13 +139,13 @@ class Endings:
         try:
             self._state.write_oom_kills(container_id, kills)
         except OSError as error:
-            # The next daemon will tell of it again.
-            log.error("cannot write down a kill for memory", container=container_id, error=error)
+            # The next daemon will report it again.
+            log.error("failed to record an OOM kill", container=container_id, error=error)
         self._inventory.learn(entry, RanOutOfMemory(kills))
 
 
 def _is_of_a_failed_start(entry: Entry) -> bool:
-    """Whether a process that has ended is one whose start was given up; its container may be started again."""
+    """Whether an exited process belongs to an abandoned start, so that its container may be started again."""
     return entry.record.config.restartable and entry.record.process is None and not entry.is_starting
 
 

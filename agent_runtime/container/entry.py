@@ -1,4 +1,4 @@
-"""A container in the daemon's memory: its record and what is open for it."""
+"""The daemon's in-memory state of one container: its record, lock and open descriptors."""
 
 import asyncio
 import errno
@@ -24,8 +24,9 @@ from pyswarm.proto.clock import Clock
 
 @dataclass
 class Held:
-    """A child that waits for its start: the steps it has left, what it will execute, our end of its terminal, its gate
-    and a pidfd of it."""
+    """A child that waits for its start: its remaining steps, its program's name, its terminal's master, its gate and a
+    pidfd.
+    """
 
     steps: Steps
     name: str
@@ -47,10 +48,10 @@ class Held:
 
 
 class Entry:
-    """`turn` serialises operations; `ended` is set once it stopped or is gone; `cleaned` once its cgroup is removed.
-    Each life of a restartable container has these two of its own.
+    """`lock` serializes operations; `ended` is set once the container has stopped or is gone; `cleaned` once its cgroup
+    is removed. Each run of a restartable container has its own two events.
 
-    `record` is replaced, never changed, by `Inventory` alone.
+    `record` is immutable, and only `Inventory` replaces it.
     """
 
     def __init__(self, record: Record, directory: Path, tasks: asyncio.TaskGroup) -> None:
@@ -61,36 +62,36 @@ class Entry:
         self.pidfd: int | None = None
         self.held: Held | None = None
         self.goes_at_its_end = False
-        """Whoever runs it waits to remove it."""
+        """The caller of `run` will remove it when it exits."""
         self.ended_because = ""
-        """What is to be told of its end, if that is no doing of its own."""
+        """The reason to report for its exit, if it did not exit by itself."""
         self.spec: Spec | None = None
-        """What it is to be made from, as it was created; None once that was done, or in a later daemon."""
+        """The spec built at creation; None once it has been used, or in a later daemon."""
         self._target = target_for(record, directory / "log", tasks)
         self.directory = directory
         self._tasks = tasks
         self._audience: Audience | None = None
         self.is_starting = False
-        """A start is under way: the end of a process that is heard of now is that of this life."""
+        """A start is in progress, so a process exit that is reported now belongs to this run."""
         self._output: Pump | None = None
         self._told: tuple[Record, bytes] | None = None
         self.reclaiming: asyncio.Task[None] | None = None
-        """Getting its terminal back from the spawner, after a restart."""
+        """The task that fetches its terminal from the spawner after a daemon restart."""
 
     def renew(self) -> None:
-        """Be ready for the next life of a restartable container."""
+        """Prepare for the next run of a restartable container."""
         if self.ended.is_set():
             self.ended, self.cleaned = asyncio.Event(), asyncio.Event()
         self.ended_because, self.reclaiming = "", None
         if self.log is not None and not self.log.is_closed:
-            return  # somebody may follow it already
+            return  # a client may already be following it
         if self.log is not None:
             self.log.stop_packing()
         self._target = target_for(self.record, self.directory / "log", self._tasks)
 
     @property
     def audience(self) -> Audience:
-        """Those who are attached to the present life of a restartable container, or wait for its next one."""
+        """The clients that are attached to the current run of a restartable container, or wait for its next run."""
         if self._audience is None:
             self._audience = Audience()
             if self.record.is_alive and self.record.process is not None:
@@ -110,7 +111,7 @@ class Entry:
 
     @property
     def serialized(self) -> bytes:
-        """What is told of it, encoded. Kept until something changes: those who list containers ask for all of them."""
+        """The encoded status message. Cached until the record changes, because listing needs it for every container."""
         if self._told is None or self._told[0] is not self.record:
             self._told = self.record, self.record.to_message().SerializeToString()
         return self._told[1]
@@ -125,7 +126,7 @@ class Entry:
         return isinstance(self._target, Relay)
 
     async def call_log(self) -> None:
-        """Make sure that whoever keeps its log outside can be reached. Raises OSError."""
+        """Connect to its remote log collector, if it has one. Raises OSError."""
         if isinstance(self._target, Relay):
             await self._target.open()
 
@@ -134,7 +135,7 @@ class Entry:
         return self._output is not None
 
     def open_output(self, clock: Clock, terminal: int | None = None) -> None:
-        """Read what it says from now on, from its pipes or our end of its terminal, which is taken over."""
+        """Start reading its output, from its pipes or from the master `terminal`, whose ownership is taken."""
         if isinstance(self._target, Relay):
             self._target.begin()
         target: Target = Overheard(self._target, self.audience) if self.record.config.restartable else self._target
@@ -148,9 +149,9 @@ class Entry:
         return self._output if isinstance(self._output, TerminalPump) else None
 
     def listen(self, *, from_start: bool = False) -> Listener:
-        """Return one who hears it from now on, until it has ended; the caller's to close.
+        """Return a listener for its output from now until it exits; the caller closes it.
 
-        `from_start`: and what it has said before, if its log is kept here.
+        `from_start`: include earlier output, if its log is stored locally.
         """
         if isinstance(self._target, ContainerLog):
             return LogListener(self._target, from_start=from_start)
@@ -172,7 +173,7 @@ class Entry:
             return None  # it has closed its own end
 
     async def drain_output(self) -> None:
-        """It has ended: wait until its last words can be read."""
+        """After its exit, wait until its last output can be read."""
         if self.reclaiming is not None:
             await self.reclaiming
         if self._output is not None:
@@ -193,13 +194,13 @@ class Entry:
         self.ended.set()
 
     def abandon_output(self) -> None:
-        """Read no more from where it would have spoken."""
+        """Stop reading its output without draining it."""
         if self._output is not None:
             self._output.abandon()
             self._output = None
 
     def abandon(self) -> None:
-        """The daemon stops; the container goes on."""
+        """Detach when the daemon stops; the container keeps running."""
         self.abandon_output()
         self._target.close()
         self.dismiss_audience(None)

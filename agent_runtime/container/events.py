@@ -1,10 +1,10 @@
-"""What happens on this node: told as it happens, and the last of it remembered while the daemon lives.
+"""The node's event stream (`docker events`), with an in-memory history of the latest events.
 
-By Docker's names: create, start, oom, die, kill, stop, pause, unpause, update, destroy, exec_start, exec_die, attach,
-detach, rename, resize, `health_status: healthy` and `health_status: unhealthy` of containers; what happens to volumes,
-images and networks is heard by those who ask for all kinds. What happened while no daemon was there is told when
-the next one learns of it. The state of containers is `watchers`' business: those miss nothing, whoever is slow here is
-cut off and told so.
+Container events have Docker's names: create, start, oom, die, kill, stop, pause, unpause, update, destroy, exec_start,
+exec_die, attach, detach, rename, resize, `health_status: healthy` and `health_status: unhealthy`. Volume, image and
+network events go only to subscribers that ask for all kinds. What happened while no daemon ran is emitted when the next
+one detects it. A slow subscriber is disconnected with an error; to follow container state without gaps, use
+`watchers.py`.
 """
 
 import asyncio
@@ -22,18 +22,18 @@ from pyswarm.proto.v1 import types_pb2 as types
 REMEMBERED = 1024
 MOST_WAITING = 1024
 KINDS = ("", "image", "volume", "network", "builder", "daemon")
-"""Of what an event tells; the first is a container."""
+"""The kinds of object that an event can be about; "" is a container."""
 
 
 class _Event(NamedTuple):
-    """Most are never heard by anybody: what they tell is put together for those who listen."""
+    """Most events have no subscriber, so the message is built only on delivery."""
 
     action: str
     about: Record | str
-    """A container, or the id of what is not known here."""
+    """A container's record, or the ID of any other object."""
     at: float
     attributes: Mapping[str, object]
-    """What belongs to the event, not to the container."""
+    """Attributes of the event itself, without those of the container."""
     kind: str = ""
 
     def to_message(self) -> pb.ContainerEvent:
@@ -55,16 +55,16 @@ class Events:
         self._clock = clock
         self._past: deque[_Event] = deque(maxlen=REMEMBERED)
         self._listeners: dict[asyncio.Queue[_Event], bool] = {}
-        """Whether each of them wants all kinds."""
+        """For each subscriber's queue, whether it wants all kinds."""
 
     def tell(self, action: str, record: Record, **attributes: object) -> float:
-        """Something has happened to a container; what belongs to it alone are its `attributes`. Return the moment."""
+        """Emit a container event with the event's own `attributes`. Return its timestamp."""
         now = self._clock.now()
         self._tell(_Event(action, record, now, attributes))
         return now
 
     def tell_of(self, kind: str, action: str, about: Record | str, attributes: Mapping[str, object]) -> None:
-        """Something has happened to a thing of one of the `KINDS`. Raises InvalidArgument."""
+        """Emit an event about an object of one of the `KINDS`. Raises InvalidArgument."""
         if kind not in KINDS or not action:
             raise InvalidArgument(
                 f"there is no event {action!r} of the kind {kind!r}",
@@ -73,7 +73,7 @@ class Events:
         self._tell(_Event(action, about, self._clock.now(), attributes, kind))
 
     def tell_of_volumes(self, action: str, record: Record) -> None:
-        """A container has mounted its volumes, or unmounted them."""
+        """Emit a mount or unmount event for each volume of a container."""
         for each in record.mounts:
             if each.mount.type == types.VOLUME:
                 attributes = {"driver": each.driver, "container": record.id}
@@ -92,9 +92,9 @@ class Events:
                 del self._listeners[waiting]
 
     async def listen(self, since: float, until: float, *, all_kinds: bool = False) -> AsyncIterator[pb.ContainerEvent]:
-        """Yield what is remembered from `since` on (0: nothing), then what happens, until a moment (0: for ever).
+        """Yield past events from `since` on (0: none), then live events up to the time `until` (0: forever).
 
-        Raises Unavailable when it happens faster than it is taken.
+        Raises Unavailable if the subscriber falls too far behind.
         """
         waiting: asyncio.Queue[_Event] = asyncio.Queue(MOST_WAITING)
         past = [event for event in self._past if since and since <= event.at and not 0 < until <= event.at]

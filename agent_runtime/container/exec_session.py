@@ -1,7 +1,7 @@
-"""A conversation with an exec'd process: what it says, what it is told, how it ended.
+"""An exec session: stream a process's input, output and exit status.
 
-It lives as long as the process, not as long as its caller: when nobody listens any more, it reads on and drops what
-it reads, so that the process is neither stopped nor killed by a full or broken pipe.
+The session lasts as long as the process, not as long as its client. After the client disconnects, output is still read
+and discarded, so a full or broken pipe neither blocks nor kills the process.
 """
 
 import asyncio
@@ -15,7 +15,7 @@ from pyswarm.agent_runtime.kernel.process import exit_code
 from pyswarm.proto.v1 import runtime_pb2 as pb
 
 _MOST_PIECES = 16
-"""How many pieces of output wait for the caller; then the process waits."""
+"""How many chunks of output are queued for the client before the process is blocked."""
 
 
 class ExecSession:
@@ -64,7 +64,7 @@ class ExecSession:
             await self._output.put(output)
 
     async def hear(self) -> AsyncIterator[pb.ExecOutput]:
-        """Yield everything the process says, its end last."""
+        """Yield the process's output, and finally its exit status."""
         while True:
             output = await self._output.get()
             yield output
@@ -72,13 +72,13 @@ class ExecSession:
                 return
 
     def abandon(self) -> None:
-        """Nobody listens any more: let the process go on by itself."""
+        """The client has disconnected: let the process run on, and discard its output."""
         self._heard = False
         while not self._output.empty():
-            self._output.get_nowait()  # who waits for room may go on
+            self._output.get_nowait()  # unblocks a pump that waits for space in the queue
 
     async def feed(self, inputs: AsyncIterator[pb.ExecInput]) -> None:
-        """Tell the process what the caller sends, until the caller has said everything."""
+        """Forward the client's input to the process, until the client's stream ends."""
         async for message in inputs:
             kind = message.WhichOneof("kind")
             if kind == "data":

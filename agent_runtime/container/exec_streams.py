@@ -1,7 +1,7 @@
-"""The standard streams of an exec: three pipes, or one terminal. Ours do not block; the child's are plain.
+"""The standard streams of an exec: three pipes, or one terminal. The daemon's ends are non-blocking, the child's not.
 
-The terminal is in the container's own devpts, where it has a name (`move_terminal`); on the machine's where a container
-has none.
+The terminal is opened in the container's devpts, so that it has a name there (`move_terminal`), or in the host's if the
+container has none.
 """
 
 import asyncio
@@ -15,11 +15,11 @@ from pyswarm.agent_runtime.kernel import terminals
 
 _READ_BYTES = 64 * 1024
 _LAST_WORDS_SECONDS = 1.0
-"""A terminal hands on what was written last only after its writer has gone."""
+"""A terminal may deliver its last output only after the writer has exited."""
 
 
 class Streams:
-    """`stdin` is our end to write to (None: the child reads an end at once); `outputs` maps a name to our end."""
+    """`stdin` is the daemon's write end (None: the child reads EOF); `outputs` maps a stream's name to the read end."""
 
     def __init__(self, *, tty: bool, stdin: bool) -> None:
         self.is_tty = tty
@@ -56,7 +56,7 @@ class Streams:
                 os.fchown(descriptor, uid, -1)
 
     def move_terminal(self, devpts: int) -> None:
-        """Have the terminal be one of another devpts. For a child that was not started yet."""
+        """Replace the terminal by one from another devpts. Call before the child is started."""
         size = fcntl.ioctl(self.outputs["stdout"], termios.TIOCGWINSZ, bytes(8))
         master, slave = terminals.open_pair(devpts)
         fcntl.ioctl(master, termios.TIOCSWINSZ, size)
@@ -66,7 +66,7 @@ class Streams:
         self.stdin = os.dup(master) if has_input else None
 
     def resize(self, rows: int, columns: int) -> None:
-        """Tell the terminal its size, in characters; pipes have none."""
+        """Set the terminal's size in characters; does nothing for pipes."""
         if self.is_tty and rows and columns and self.outputs:
             size = struct.pack("=4H", min(rows, 0xFFFF), min(columns, 0xFFFF), 0, 0)
             fcntl.ioctl(self.outputs["stdout"], termios.TIOCSWINSZ, size)
@@ -82,13 +82,13 @@ class Streams:
                     return b""  # a child it left behind may hold the other end for ever
             except OSError as error:
                 if error.errno == errno.EIO:
-                    return b""  # nobody has the terminal open any more
+                    return b""  # no process has the terminal open any more
                 raise
             if not await self._news(descriptor):
                 return b""
 
     async def _news(self, descriptor: int) -> bool:
-        """Wait for something to read, or for the process to end; once it has, only a little; whether there is news."""
+        """Wait until there is data or the process exits; after its exit, wait only briefly. Return False on timeout."""
         loop = asyncio.get_running_loop()
         news = asyncio.Event()
         loop.add_reader(descriptor, news.set)
@@ -104,7 +104,7 @@ class Streams:
             loop.remove_reader(descriptor)
 
     def process_ended(self) -> None:
-        """From now on, what is not there yet is not waited for."""
+        """From now on, `read` returns the remaining output without waiting for more."""
         self._has_ended = True
         for news in self._waiting:
             news.set()
@@ -115,7 +115,7 @@ class Streams:
             self.close_stdin()
 
     def close_stdin(self) -> None:
-        """Let the process read an end; a terminal has none."""
+        """Send EOF to the process; this has no effect on a terminal."""
         if self.stdin is not None:
             os.close(self.stdin)
             self.stdin = None
@@ -135,8 +135,8 @@ class Streams:
 
 
 async def write_all(descriptor: int, data: bytes) -> bool:
-    """Write to a descriptor that does not block, waiting where it must; False once nobody reads any more."""
-    # One of our own: the other may be closed while we wait, and its number be somebody else's at once.
+    """Write all of `data` to a non-blocking descriptor. Return False if the reader has closed its end."""
+    # Use a duplicate: the original may be closed while we wait, and its number reused at once.
     own = os.dup(descriptor)
     try:
         return await _write_all(own, memoryview(data))

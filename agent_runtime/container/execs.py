@@ -1,6 +1,6 @@
-"""Bring another process into a running container: decide who it is, open what its program needs, hand it over.
+"""Start an exec in a running container: resolve its user, open its descriptors and pass its program to the spawner.
 
-Which descriptors it gets as its standard streams is `exec_session`'s business; running containers are `containers`'.
+`streams.py` creates its standard streams and `session.py` serves them.
 """
 
 import asyncio
@@ -35,11 +35,11 @@ from pyswarm.proto.errors import FailedPrecondition, InvalidArgument
 from pyswarm.proto.v1 import runtime_pb2 as pb
 
 EXEC_SECONDS = 60.0
-"""How long a process may take from clone to execve before it is given up."""
+"""Timeout from clone to execve."""
 
 
 class CannotExecute(Exception):
-    """The container is there, the program is not, or may not be executed: a reason and a shell's exit code for it."""
+    """The program is missing or not executable. Carries the reason, and the exit code that a shell would give."""
 
     def __init__(self, reason: str, exit_code: int) -> None:
         super().__init__(reason)
@@ -49,13 +49,13 @@ class CannotExecute(Exception):
 
 @dataclass(frozen=True)
 class Running:
-    """A process under way; `ended` will be its wait status, or None when nobody can know."""
+    """A started exec process; `ended` resolves to its wait status, or to None if the status is lost."""
 
     process: ProcessId
     ended: asyncio.Future[int | None]
 
     def signal(self, number: int) -> None:
-        """Send a signal; one that has ended does not mind."""
+        """Send a signal; does nothing if the process has exited."""
         pidfd = open_pidfd(self.process)
         if pidfd is not None:
             try:
@@ -91,7 +91,8 @@ class Execs:
             _check(config)
             record, pidfd = self._joinable(config.container)
             opened.callback(os.close, pidfd)
-            # Never used before: a spawner outlives us, and with it the processes our predecessor started.
+            # Must be unique: the spawner outlives the daemon, and still has the processes that the previous daemon
+            # started.
             name = f"{record.id}/{self._entropy.new_id()}"
             process, program, descriptors, into_cgroup = await to_its_end(
                 partial(self._prepare, record, pidfd, config, streams, opened)
@@ -128,7 +129,7 @@ class Execs:
         still = open_pidfd(record.process)
         if still is None:
             raise has_ended
-        keep(still)  # checked after opening its root: that was this very process's
+        keep(still)  # checked after opening the root, which proves that the PID had not been reused
         spec = runtime_spec.decode((self._preparer.state.path(record.id) / SPEC_FILE).read_bytes())
         wanted = config.user or record.config.user or record.created.image.get("User") or ""
         given = (*(record.created.image.get("Env") or ()), *record.config.env)
@@ -182,9 +183,9 @@ def _check(config: pb.ExecConfig) -> None:
 
 
 def _process(own: Process, config: pb.ExecConfig, found: users.ResolvedUser, *, has_own_home: bool) -> Process:
-    """Return the process to be: the container's own rights and limits, the request's command, user and variables.
+    """Return the exec's process: the container's privileges and limits, with the request's command, user and variables.
 
-    `has_own_home`: HOME was set for the container or its image, and so is meant for every user, as in Docker.
+    `has_own_home`: the container or its image sets HOME, which then applies to every user, as in Docker.
     """
     env = {line.partition("=")[0]: line for line in own.env}
     if config.user and not has_own_home:

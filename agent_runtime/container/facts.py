@@ -1,6 +1,6 @@
-"""What can happen to a container, and what each of it changes in its record. Pure.
+"""State changes of a container, and how each one updates its record. Pure.
 
-Which of it can happen when, and what follows, is the table in `life`.
+The transition table in `lifecycle.py` defines which change is possible in which phase, and what follows from it.
 """
 
 from msgspec import Struct
@@ -13,14 +13,14 @@ from pyswarm.proto.v1 import types_pb2 as types
 
 
 class Fact(Struct, frozen=True):
-    """Its members are members of the record, which have these values from now on."""
+    """A change's fields are fields of the record, and hold their new values."""
 
     def noted_in(self, record: Record) -> Record:
         return replace(record, **{name: getattr(self, name) for name in self.__struct_fields__})
 
     @property
     def attributes(self) -> dict[str, object]:
-        """What is told of it to those who listen to events."""
+        """The attributes of the event that is emitted for this change."""
         return {}
 
 
@@ -32,13 +32,13 @@ class Started(Fact, frozen=True):
 
 
 class HasExited(Fact, frozen=True):
-    """Its first process has ended; what is left of it is still to be saved."""
+    """Its main process has exited; its output and exit status are still to be saved."""
 
     exited: Exited
 
 
 class Ended(Fact, frozen=True):
-    """All is saved that will ever be known: how it ended, or why it never ran."""
+    """Its outcome is final and saved: how it exited, or why it never ran."""
 
     outcome: Ending
 
@@ -49,7 +49,7 @@ class Ended(Fact, frozen=True):
 
 
 class Renewed(Fact, frozen=True):
-    """It may run once more, on the files that it has left."""
+    """It is reset for another run on its existing files."""
 
     config: pb.ContainerConfig
     former: Former | None
@@ -60,7 +60,7 @@ class Renewed(Fact, frozen=True):
 
 
 class CouldNotStart(Renewed, frozen=True):
-    """The start of a restartable one has failed: it may be tried again."""
+    """The start of a restartable container failed, and may be retried."""
 
 
 class Renamed(Fact, frozen=True):
@@ -70,25 +70,25 @@ class Renamed(Fact, frozen=True):
 
 
 class AskedToStop(Fact, frozen=True):
-    """Somebody wants a restartable one to end."""
+    """A stop of a restartable container was requested."""
 
     was_stopped: bool = True
 
 
 class Froze(Fact, frozen=True):
-    """All its processes stand still."""
+    """All its processes are frozen."""
 
     paused: bool = True
 
 
 class Thawed(Fact, frozen=True):
-    """Its processes go on."""
+    """Its processes are resumed."""
 
     paused: bool = False
 
 
 class RanOutOfMemory(Fact, frozen=True):
-    """The kernel has killed processes of it for its memory limit, so many in all."""
+    """The kernel has OOM-killed processes in it; `oom_kills` is the total."""
 
     oom_kills: int
 
@@ -98,13 +98,13 @@ class RanOutOfMemory(Fact, frozen=True):
 
 
 class Limited(Fact, frozen=True):
-    """It has other limits."""
+    """Its limits were updated."""
 
     limits: types.Resources
     tuning: types.Tuning | None = None
 
 
 class Checked(Fact, frozen=True):
-    """Somebody has found out how well it is."""
+    """A health check result was reported."""
 
     health: pb.ContainerHealth

@@ -1,7 +1,7 @@
-"""Copy files out of containers and into them, whether or not these run: what `container cp` needs.
+"""`container cp`: copy files out of and into containers, running or not.
 
-Every path is the container's: the kernel resolves it with the container's root directory as its root, so that no link
-leads out (CVE-2018-15664), and no program of the container has a part in it.
+The kernel resolves every path with the container's root directory as its root, so no symlink can escape
+(CVE-2018-15664). No program of the container is involved.
 """
 
 import errno
@@ -36,7 +36,7 @@ from pyswarm.proto.v1 import runtime_pb2 as pb
 
 _PIECE_BYTES = 1 << 18
 _KERNELS = ("/proc", "/sys", "/dev")
-"""What is no file there only looks like one."""
+"""Virtual file systems, whose content is not copied."""
 
 
 class Files:
@@ -62,10 +62,10 @@ class Files:
                 pieces.close()
 
     async def write(self, request: pb.WriteFilesRequest, chunks: AsyncIterator[bytes]) -> None:
-        """Unpack a tar, `request.data` and the `chunks` after it, in a directory of a container: all of it has come
+        """Extract a tar (`request.data`, then `chunks`) into a directory of a container. The whole archive is received
         before anything is written.
 
-        Raises NotFound, InvalidArgument for what is no tar or would replace a directory, FailedPrecondition,
+        Raises NotFound, InvalidArgument (not a tar, or it would replace a directory), FailedPrecondition,
         ResourceExhausted.
         """
         container_id, folder = request.id, request.path
@@ -74,7 +74,7 @@ class Files:
             try:
                 await to_its_end(partial(archive.write, request.data))
                 async for chunk in chunks:
-                    await to_its_end(partial(archive.write, chunk))  # a disk may keep who writes to it waiting
+                    await to_its_end(partial(archive.write, chunk))  # a disk write may block
                 archive.seek(0)
             except OSError as error:
                 raise disk_error(error, "the files", self._preparer.state.root) from error
@@ -84,7 +84,9 @@ class Files:
 
     @asynccontextmanager
     async def _root(self, container_id: str, *, to_write: bool = False) -> AsyncIterator[int]:
-        """Yield a container's root directory. One without processes is left as it is meanwhile, and removed later."""
+        """Yield a container's root directory. One without processes stays locked meanwhile, so its removal
+        has to wait.
+        """
         opened: list[int] = []
         try:
             async with self._turns.turn(container_id) as entry:
@@ -101,8 +103,9 @@ class Files:
 
     @asynccontextmanager
     async def _view_of_files(self, entry: Entry, *, to_write: bool) -> AsyncIterator[int]:
-        """Yield the root directory of a container without processes. The view is gone before its turn ends: the next
-        start mounts the same layer."""
+        """Yield the root directory of a container without processes. It is unmounted before the lock is released,
+        because the next start mounts the same layer.
+        """
         record = entry.record
         opened: list[int] = []
         holds = record.config.restartable and bool(self._volumes.concern(record.config.mounts))
@@ -132,7 +135,7 @@ async def _root_of_living(entry: Entry, opened: list[int]) -> int | None:
 
 @contextmanager
 def _explained(container_id: str, path: str) -> Iterator[None]:
-    """Raise what the caller can act on instead of what the disk says."""
+    """Translate file system errors into errors that the caller can act on."""
     try:
         yield
     except BadLayer as error:
@@ -173,7 +176,7 @@ def _stat(root: int, request: pb.FileRequest) -> pb.FileStat:
 
 
 def _as_text(path: str) -> str:
-    """A file's name may be any bytes; what a message holds is UTF-8."""
+    """A file name may be any bytes, but protobuf strings must be UTF-8."""
     return os.fsencode(path).decode(errors="replace")
 
 

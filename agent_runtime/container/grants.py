@@ -1,6 +1,6 @@
-"""Give a container what its `Confinement` and `Tuning` ask of a node: devices, a cgroup to match, a filter. Blocking.
+"""Apply a container's `Confinement` and `Tuning` on this node: devices, cgroup, seccomp filter. Blocking.
 
-Loaded by the first container that has either; `prepare.py` does all that is the same for every container.
+Imported only when a container has either; `prepare.py` does what is the same for all containers.
 """
 
 import os
@@ -51,7 +51,7 @@ class Grants:
         return cgroup_extras.lacks_of(self._cgroups)
 
     def check(self, config: pb.ContainerConfig) -> None:
-        """Raise InvalidArgument for what is wrong, or what this machine can never do."""
+        """Raise InvalidArgument for a configuration that is invalid or that this host does not support."""
         wanted = from_message(config.confinement, Confinement)
         raise_if_any("the container", confinement_problems(wanted))
         self._check_tuning(from_message(config.tuning, Tuning), config.limits)
@@ -87,20 +87,22 @@ class Grants:
         return found
 
     def retuned(self, old: types.Tuning, given: types.Tuning, limits: types.Resources) -> types.Tuning:
-        """Return what an update makes of a container's tuning. Raises InvalidArgument."""
+        """Return a container's tuning with an update applied. Raises InvalidArgument."""
         tuning = tuned.updated(from_message(old, Tuning), from_message(given, Tuning))
         self._check_tuning(tuning, limits)
         return to_message(tuning, types.Tuning)
 
     def tune(self, container_id: str, message: types.Tuning) -> None:
-        """Put a tuning in force. Raises FailedPrecondition."""
+        """Write a tuning to the container's cgroup. Raises FailedPrecondition."""
         tuning = kernel_lacks.without_lacking(from_message(message, Tuning), self.lacks)
         resources = tuned.resources_of(tuning, {each.path: _block_device(each.path) for each in tuning.device_limits})
         files = cgroup_files.v1_files(resources), cgroup_files.v2_files(resources)
         cgroup_extras.tune(self._cgroups, container_id, *files)
 
     def furnish(self, spec: Spec, found: node_devices.Found, rootfs: int) -> Spec:
-        """Return the spec with the devices and what comes with them; their links are made in `rootfs`."""
+        """Return the spec with the devices and their mounts, variables and groups. Their symlinks are created in
+        `rootfs`.
+        """
         for link, target in found.links.items():
             rootfs_files.write_files(rootfs, posixpath.dirname(link), {}, {posixpath.basename(link): target})
         env = {line.partition("=")[0]: line for line in (*spec.process.env, *found.env)}
@@ -117,7 +119,7 @@ class Grants:
         )
 
     def open_shared(self, spec: Spec, keep: Callable[[int], int]) -> dict[str, int]:
-        """Open what is another container's, by the names under which it is handed over."""
+        """Open the namespaces and mounts shared with other containers, keyed by their `Handover` names."""
         opened = {
             f"namespace {each.type}": keep(neighbours.first_process(self._state, each.path, each.type))
             for each in spec.linux.namespaces
@@ -129,12 +131,14 @@ class Grants:
         return opened
 
     def own_cgroups(self, container_id: str) -> dict[str, Path]:
-        """Return the directories of a container with a noted place, by the names under which it may see them."""
+        """Return the cgroup directories of a container with a separate cgroup, keyed by the names under which it sees
+        them.
+        """
         place = self._cgroups.place(container_id)
         return {name: top / place for name, top in self._cgroups.shown_to_the_privileged.items()}
 
     def filter_for(self, wanted: types.Confinement, capabilities: frozenset[str]) -> bytes:
-        """Return the BPF program of one that does not have the usual filter; nothing for one that has none."""
+        """Return the BPF program of a container that does not use the default filter; empty if it is unconfined."""
         return b"" if wanted.seccomp in ("", UNCONFINED) else _compiled(wanted.seccomp, capabilities)
 
 

@@ -1,4 +1,4 @@
-"""The image side as containers need it. `image/store.py` implements it; tests bring their own."""
+"""The image store interface that containers depend on. `image/store.py` implements it; tests have fakes."""
 
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable, Mapping, Sequence
 from pathlib import Path
@@ -43,7 +43,7 @@ class ImageStore(Protocol):
     ) -> LocalImage: ...
 
     async def ask_digest(self, reference: str, login: pb.RegistryLogin | None = None) -> str:
-        """Return what a reference stands for in its registry now."""
+        """Return the digest that a reference currently resolves to in its registry."""
 
     async def describe_remote(self, reference: str, login: pb.RegistryLogin) -> pb.RemoteImage: ...
 
@@ -53,12 +53,12 @@ class ImageStore(Protocol):
         """Return every image, or the one that is `wanted`, with its details."""
 
     async def check_login(self, registry: str, login: str) -> None:
-        """Raise PermissionDenied if a registry does not take a login."""
+        """Raise PermissionDenied if the registry rejects the credentials."""
 
     async def load(self, chunks: AsyncIterator[bytes]) -> list[Any]: ...
 
     async def layer_sizes(self, reference_or_id: str) -> list[int]:
-        """Return how much is in the files of each layer of an image."""
+        """Return the total file size of each layer of an image."""
 
     def save(self, wanted: Sequence[str]) -> AsyncGenerator[bytes]:
         """Yield an archive of images."""
@@ -72,15 +72,15 @@ class ImageStore(Protocol):
         compression: str = "",
         login: pb.RegistryLogin | None = None,
     ) -> Sequence[Any]:
-        """Bring an image into its registry. Return what each tag stands for there."""
+        """Push an image to its registry. Return the digest of each pushed tag."""
 
     async def tag(self, source: str, target: str) -> None:
-        """Give an image one more name."""
+        """Add a tag to an image."""
 
     async def images(self) -> list[pb.Image]: ...
 
     def spare(self, in_use: Callable[[], Iterable[str]], /) -> None:
-        """Delete none of the layers that `in_use` returns, by their directories, whatever becomes of their images."""
+        """Never delete the layer directories that `in_use` returns, even if their images are removed."""
 
     async def remove(
         self, reference: str, *, force: bool, in_use: Callable[[str], bool]

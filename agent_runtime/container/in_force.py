@@ -1,4 +1,4 @@
-"""The mounts in force for a container: those it asks for, those it takes over from others, its image's. Pure."""
+"""Compute a container's effective mounts: its own, those of `volumes_from`, and its image's volumes. Pure."""
 
 import posixpath
 from collections.abc import Callable, Iterator
@@ -14,17 +14,17 @@ from pyswarm.proto.v1 import types_pb2 as types
 
 
 class Settled(NamedTuple):
-    """A config in which nothing is left to be looked up, and those of its volumes whose names were made up."""
+    """A config with all mounts resolved, and the generated names of its anonymous volumes."""
 
     config: pb.ContainerConfig
     anonymous: tuple[str, ...]
 
 
 def settled(record: Record, record_of: Callable[[str], Record], *, private: str) -> Settled:
-    """Return the config of a new container with the mounts of `volumes_from` and, if it `keeps_volumes`, with a name
-    for each volume. Of others' directories those below `private` are left out: their secrets and configs.
+    """Return a new container's config with the mounts of `volumes_from` added and, if it `keeps_volumes`, a name for
+    each volume. Other containers' mounts below `private`, their secrets and configs, are not inherited.
 
-    Raises InvalidArgument, and what `record_of` does.
+    Raises InvalidArgument, and whatever `record_of` raises.
     """
     if not record.config.volumes_from and not record.config.keeps_volumes:
         return Settled(record.config, ())
@@ -35,7 +35,7 @@ def settled(record: Record, record_of: Callable[[str], Record], *, private: str)
         for each in _of_another(text, record_of)
         if not each.mount.source.startswith(f"{private}/")
     }
-    # As in Docker: what is asked for by name comes first, a mere place last.
+    # Docker's precedence: an explicit source first, then inherited mounts, then an anonymous volume.
     own = [each for each in record.config.mounts if not _is_nameless(each) or _place(each) not in taken_over]
     places = {_place(each) for each in own}
     others = [each for place, each in taken_over.items() if place not in places]
@@ -63,7 +63,7 @@ def _of_another(text: str, record_of: Callable[[str], Record]) -> Iterator[pb.Mo
         taken = copy_of(each)
         taken.mount.read_only = each.mount.read_only or mode == "ro"
         if each.anonymous and each.mount.source not in other.created.anonymous:
-            # It lies in the other's directory, and goes with it.
+            # It is stored in the other container's directory, and is removed with it.
             bound = types.Mount(type=types.BIND, source=each.directory, target=each.mount.target)
             bound.read_only = taken.mount.read_only
             taken = pb.MountInForce(mount=bound)
@@ -73,7 +73,7 @@ def _of_another(text: str, record_of: Callable[[str], Record]) -> Iterator[pb.Mo
 
 
 def described(record: Record, host: build.HostFacts, driver_of: Callable[[str], str]) -> tuple[pb.MountInForce, ...]:
-    """Return all mounts of a container as others are told of them. `driver_of` a volume, by its name."""
+    """Return all mounts of a container as the API reports them. `driver_of` returns the driver of a named volume."""
     found = []
     for mount in mounts_of(record.config, record.created.image):
         told = pb.MountInForce(mount=mount, directory=mount.source if mount.type == types.BIND else "")

@@ -1,6 +1,6 @@
-"""The containers that this node has: the one place that keeps their records, and tells others what has changed.
+"""The inventory of this node's containers: the only owner of their records, which also publishes every change.
 
-What a fact means for a container is decided in `life`. What survives us is on disk (`state_directory`).
+`lifecycle.py` decides what a state change means. Persistent state is in `state_directory.py`.
 """
 
 import os
@@ -23,7 +23,7 @@ class Inventory:
         self._watchers = Watchers()
         self.events = Events(clock)
         self.wanted_images: set[str] = set()
-        """The ids of those that were pulled, or made a container of, since `room.py` has last looked."""
+        """IDs of the images that were pulled or used for a new container since the image GC monitor's last check."""
 
     def __iter__(self) -> Iterator[Entry]:
         return iter(self._entries.values())
@@ -46,28 +46,28 @@ class Inventory:
         return self.entry(container_id).record
 
     def check_present(self, entry: Entry) -> None:
-        """Raise NotFound if a container is gone, whatever has its name by now."""
+        """Raise NotFound if this container has been removed, even if another one has its ID by now."""
         if self._entries.get(entry.record.id) is not entry:
             raise not_found(entry.record.id)
 
-    # What changes
+    # Changes
 
     def adopt(self, entry: Entry) -> None:
-        """Take in a container that a former daemon has had."""
+        """Add a container of a previous daemon."""
         self._entries[entry.record.id] = entry
 
     def add(self, entry: Entry) -> None:
-        """Take in a container that was created."""
+        """Add a newly created container."""
         self._entries[entry.record.id] = entry
         self._watchers.publish(entry.record)
         self.events.tell("create", entry.record)
 
     def learn(self, entry: Entry, fact: Fact) -> Do:
-        """Note what has happened to a container, tell others, and return what is to be done."""
+        """Apply a state change to a container, notify watchers and event subscribers, and return the action to take."""
         record, move = learn(entry.record, fact)
         entry.record = record
         if isinstance(move, Move):
-            # Its end is told when all of it is known, and a new life when it has begun or could not.
+            # An exit is published once its outcome is complete, and a new run once it has started or failed to.
             if type(fact) not in (HasExited, Renewed):
                 self._watchers.publish(record)
             if move.told == "start":
@@ -84,13 +84,13 @@ class Inventory:
         self._watchers.publish(entry.record, removed=True)
         self.events.tell("destroy", entry.record)
 
-    # What others ask
+    # Queries
 
     def all(self) -> list[pb.Container]:
         return [entry.record.to_message() for entry in self]
 
     def listed(self) -> pb.ListContainersResponse:
-        """Return what `all` does, as one message: a fifth of the work."""
+        """Return the same as `all`, as one message, at a fifth of the cost."""
         answer = pb.ListContainersResponse()
         for entry in self:
             answer.containers.add().MergeFromString(entry.serialized)
@@ -115,7 +115,7 @@ class Inventory:
         return any(entry.record.created.image_id == image_id for entry in self)
 
     def layers(self) -> set[str]:
-        """Return the layers of images that containers stand on."""
+        """Return the image layers that containers use."""
         return {layer for entry in self for layer in entry.record.created.layers}
 
 

@@ -1,7 +1,7 @@
-"""Make the volumes of a container that `keeps_volumes` when it is created, and remove the anonymous ones.
+"""Create the volumes of a container that `keeps_volumes` along with the container, and remove its anonymous ones.
 
-As in Docker they are there, and filled from the image, before the first start: another container may take them over,
-and files may be copied into them. Those of other containers are made by the start.
+As in Docker, they exist and are populated from the image before the first start, so that `volumes_from` and `container
+cp` can use them. Other containers' volumes are created at start.
 """
 
 import asyncio
@@ -30,7 +30,7 @@ log = get_logger(__name__)
 
 
 class KeptVolumes:
-    """`private`: the directory of the node whose mounts no container takes over from another."""
+    """`private`: the node directory whose mounts are never inherited through `volumes_from`."""
 
     def __init__(self, preparer: Preparer, inventory: Inventory, *, private: Path) -> None:
         self._preparer = preparer
@@ -48,19 +48,19 @@ class KeptVolumes:
         return replace(record, config=config, created=replace(record.created, anonymous=anonymous))
 
     def described(self, record: Record) -> Record:
-        """Return a record that tells of its mounts."""
+        """Return the record with its effective mounts filled in."""
         mounts = in_force.described(record, self._preparer.host, lambda n: self._volumes.origin_of(n).driver or LOCAL)
         return replace(record, mounts=mounts) if mounts else record
 
     async def make(self, record: Record) -> None:
-        """Have the volumes of a new container be there. Raises FailedPrecondition when the disk does not take them."""
+        """Create the volumes of a new container. Raises FailedPrecondition if the disk write fails."""
         if record.config.keeps_volumes and _volumes_of(record):
             try:
                 await asyncio.to_thread(self._make, record)
             except OSError as error:
                 raise FailedPrecondition(
-                    f"this node's disk does not take the volumes of container {record.id}: {error.strerror}",
-                    remedy=f"Make room, or have the disk repaired: `df -h {self._volumes.root}`.",
+                    (f"failed to create the volumes of container {record.id} on this node's disk: {error.strerror}"),
+                    remedy=f"Free disk space, or repair the disk: `df -h {self._volumes.root}`.",
                 ) from error
 
     def _make(self, record: Record) -> None:
@@ -72,7 +72,7 @@ class KeptVolumes:
                     sync(self._volumes.files_of(mount.source))
 
     async def fill(self, record: Record) -> None:
-        """Have a new container's volumes begin with what its image has. What is in the way is told by the start."""
+        """Populate a new container's volumes from its image. Errors are only logged here; the start reports them."""
         if record.config.keeps_volumes and _volumes_of(record):
             try:
                 await asyncio.to_thread(self._fill, record)
@@ -94,8 +94,9 @@ class KeptVolumes:
             os.close(rootfs)
 
     def take_away_anonymous(self, record: Record) -> list[str]:
-        """Let the anonymous volumes of a container that is gone be gone too, unless another one has them. Return what
-        is left of them, to be erased."""
+        """Remove the anonymous volumes of a removed container, unless another container uses them. Return the
+        directories that remain to be erased.
+        """
         others = (entry.record for entry in self._inventory if entry.record.id != record.id)
         held = holders(others) if record.created.anonymous else {}
         left = []
@@ -105,12 +106,17 @@ class KeptVolumes:
                     with suppress(NotFound):
                         left.append(str(self._volumes.take_away(name)))
             except FailedPrecondition as error:
-                log.warning("a removed container's volume stays", container=record.id, volume=name, error=error)
+                log.warning(
+                    "failed to remove an anonymous volume of a removed container",
+                    container=record.id,
+                    volume=name,
+                    error=error,
+                )
         return left
 
 
 def _write_out(directory: Path) -> None:
-    """A power cut would leave the names of what was copied without the content, and nobody would copy it again."""
+    """After a power failure the copied files would otherwise exist without content, and never be copied again."""
     descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
         syncfs(descriptor)

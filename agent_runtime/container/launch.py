@@ -1,10 +1,10 @@
-"""Bring up a container's first process: to the point of its start, and from there, or from nothing, to its program.
+"""Launch a container's main process: prepare and hold it at creation, then start it; or do both in one cold start.
 
-A container that is created is *held*: a child with everything set up (namespaces, mounts, cgroup, rights, filter) waits
-before its execve, at a gate that `start` opens. It is held for the daemon that created it, by the spawner: nothing on
-disk tells of it, and it ends when either of them does. Then, or when it could not be held, `start` does all the work at
-once, and tells what is wrong. A restartable one is never held: it may wait for months, and its network is not known
-before its start. What a start means to a container's record is `containers`' business.
+A created container is *held*: a child with everything set up (namespaces, mounts, cgroup, privileges, seccomp) waits
+before its execve, at a gate that `start` opens. The spawner holds it for the daemon that created it. It is not recorded
+on disk, and exits when either of them does. In that case, or if it could not be held, `start` does all the work and
+reports any errors. A restartable container is never held: it may wait for months, and its network is unknown until it
+starts. `containers.py` updates the record after a start.
 """
 
 import asyncio
@@ -25,11 +25,13 @@ from pyswarm.proto.log import get_logger
 log = get_logger(__name__)
 
 START_SECONDS = 60.0
-"""How long a container may take from clone to execve before it is given up."""
+"""Timeout from clone to execve."""
 
 
 class CannotStart(Exception):
-    """A container will never run: why, what to do about it if that is known, and a shell's exit code for it."""
+    """A container failed to start. Carries the reason, a remedy if one is known, and the exit code that a shell would
+    give.
+    """
 
     def __init__(self, reason: str, exit_code: int, cause: BaseException) -> None:
         super().__init__(reason)
@@ -42,7 +44,7 @@ class CannotStart(Exception):
 
 
 class Launcher:
-    """Call for one container at a time, in its turn. `tasks` owns what nobody waits for."""
+    """Call with the container's lock held. `tasks` owns the background tasks."""
 
     def __init__(
         self,
@@ -59,7 +61,7 @@ class Launcher:
         self._tasks = tasks
 
     async def hold(self, entry: Entry) -> None:
-        """Bring a container to the point of its start. What is in the way is told by the start, which tries again."""
+        """Prepare a container up to its execve. Errors are only logged here; the start retries and reports them."""
         # File systems are mounted for containers that start, not for those that may one day.
         config = entry.record.config
         if not self._spawner.hands_over_gates or self._volumes.concern(config.mounts) or not can_wait(config):
@@ -83,7 +85,7 @@ class Launcher:
             )
             if terminal is None and not entry.has_distant_log:
                 entry.open_output(self._clock)
-            # All that need not wait for the start is done by now: who asks for one waits for it.
+            # Do everything possible now, because the caller of `start` waits for whatever is left.
             held.pidfd = open_pidfd(held.gate.process)
             entry.held = held
         except (StartFailed, SwarmError, TimeoutError, OSError) as error:
@@ -103,7 +105,7 @@ class Launcher:
         return started or await self._start_from_nothing(entry)
 
     async def let_go(self, entry: Entry) -> None:
-        """Let a container that is held end; one that is not is left alone."""
+        """Terminate a held container's child; does nothing if the container is not held."""
         if entry.held is not None:
             entry.held.close()
             entry.held = None
@@ -111,10 +113,11 @@ class Launcher:
             await self._drop(entry.record.id)
 
     async def discard_cgroup(self, container_id: str) -> None:
-        """Kill what is left of a container and remove its cgroup. One that cannot be removed, since a process of it is
-        stuck in the kernel, is left to the next daemon."""
+        """Kill a container's remaining processes and remove its cgroup. If a process is stuck in the kernel, the cgroup
+        is left to the next daemon.
+        """
         try:
-            # The first process took all others with it: nearly always there is nobody left to be killed.
+            # The exit of PID 1 kills all other processes, so the cgroup is nearly always empty.
             if not self._preparer.cgroups.try_remove(container_id):
                 await asyncio.to_thread(self._discard_cgroup, container_id)
         except OSError as error:
@@ -129,7 +132,7 @@ class Launcher:
         try:
             await self._spawner.drop(container_id)
         except SwarmError as error:
-            log.info("the spawner is gone, and what it held with it", container=container_id, error=error)
+            log.info("the spawner has died, and the held container with it", container=container_id, error=error)
         await self.discard_cgroup(container_id)
 
     async def _call_log(self, entry: Entry) -> None:
@@ -141,16 +144,16 @@ class Launcher:
             raise CannotStart(f"failed to initialize logging driver: {_why(error)}", 128, error) from error
 
     async def _go(self, entry: Entry, held: Held) -> Started | None:
-        """Start a container that is held; None if it is not there any more."""
+        """Start a held container; return None if its child has died."""
         assert held.gate is not None, "it is complete"
         container_id, entry.held = entry.record.id, None
         started_at = self._clock.now()
         with closing(held.gate):
             try:
-                # Before it says anything: what waits in two pipes has no order.
+                # Read before it writes anything: the order of data that waits in two pipes is lost.
                 if not entry.reads_output:
                     entry.open_output(self._clock, held.terminal)
-                # Before it can end: whoever comes after us must know of it.
+                # Record it before it can exit, so that the next daemon knows about it.
                 self._preparer.state.show_process(container_id)
                 held.gate.open()
             except OSError as error:
@@ -160,10 +163,10 @@ class Launcher:
                 await self._drop(container_id)
                 return None
             try:
-                # While it is on its way to its program.
+                # Overlaps with the child's execve.
                 self._preparer.state.correct_process(container_id, {**held.gate.record, "started_at": started_at})
             except OSError as error:
-                log.error("cannot write down when a container was started", container=container_id, error=error)
+                log.error("failed to write the container's start time", container=container_id, error=error)
             try:
                 await held.gate.passed(seconds=START_SECONDS)
             except (StartFailed, TimeoutError) as error:

@@ -1,12 +1,12 @@
-"""Decide what becomes of a container: the two tables of its life on its node (pure).
+"""The container lifecycle state machine, as two tables. Pure.
 
     CREATED -> RUNNING <-> PAUSED -> ENDING -> STOPPED      CREATED -> STOPPED when it could not be started
 
-A restartable one goes from STOPPED to CREATED when it is started anew, and stays CREATED when a start fails.
+A restartable container goes from STOPPED to CREATED when it is started again, and stays CREATED if a start fails.
 
-What happens to a container is a fact: `learn` returns how it is then, what others are told, and what is to be done.
-What somebody asks for is a wish: `grant` returns what is to be done for it, or refuses. `inventory` keeps what was
-learnt; `containers`, `stopping` and `endings` do what is to be done.
+`apply_change` takes something that happened (a `StateChange`) and returns the new record, the event to emit and the
+action to take. `action_for` takes a client's `Request` and returns the action to take, or rejects it. `inventory.py`
+stores the records; `containers.py`, `stopping.py` and `exits.py` carry out the actions.
 """
 
 from collections.abc import Mapping
@@ -45,7 +45,7 @@ class Do(Enum):
 
 
 class Move(NamedTuple):
-    """Where a fact takes a container; `told`: the event that others hear of."""
+    """The phase that a state change leads to, the event to emit and the action to take."""
 
     to: Phase
     told: str = ""
@@ -53,7 +53,7 @@ class Move(NamedTuple):
 
 
 class TooLate(NamedTuple):
-    """The container has ended meanwhile: the fact changes nothing."""
+    """The container has already exited, so the state change is ignored."""
 
     do: Do = Do.NOTHING
 
@@ -91,7 +91,7 @@ LIFE: Mapping[tuple[Phase, type[Fact]], Move | TooLate] = {
     (Phase.STOPPED, Thawed): TooLate(),
     (Phase.STOPPED, Limited): TooLate(),
 }
-"""What each fact means in each phase. A pair that is missing cannot happen."""
+"""The transition for each phase and state change. A missing pair cannot happen."""
 
 _ALIVE = (Phase.RUNNING, Phase.PAUSED, Phase.ENDING)
 
@@ -109,7 +109,9 @@ LIVES: Mapping[tuple[Phase, type[Fact]], Move | TooLate] = {
 
 
 def learn(record: Record, fact: Fact) -> tuple[Record, Move | TooLate]:
-    """Return a container as it is after a fact; the same record if that came too late to matter."""
+    """Return the record after a state change, and the transition. The record is unchanged if the change
+    came too late.
+    """
     move = (LIVES if record.config.restartable else LIFE).get((record.phase, type(fact)))
     assert move is not None, f"container {record.id}: {type(fact).__name__} while it is {record.phase.name}"
     if isinstance(move, TooLate):
@@ -135,7 +137,7 @@ class Wish(Enum):
 
 
 class Refusal(NamedTuple):
-    """Why not, with the container's id in place of `{}`, and what to do about it."""
+    """The error message, with `{}` for the container's ID, and its remedy."""
 
     because: str
     remedy: str
@@ -168,7 +170,7 @@ WISHES: Mapping[Wish, tuple[Do | Refusal, ...]] = {
     Wish.REMOVE: (Do.ACT, _BUSY, _BUSY, _BUSY, Do.ACT),
     Wish.REMOVE_BY_FORCE: (Do.ACT, Do.KILL, Do.KILL, Do.KILL, Do.ACT),
 }
-"""What each wish means in each phase."""
+"""The action or refusal for each request in each phase."""
 
 _WISHES_OF_LIVES: Mapping[Wish, tuple[Do | Refusal, ...]] = {
     **WISHES,
@@ -180,7 +182,7 @@ _WISHES_OF_LIVES: Mapping[Wish, tuple[Do | Refusal, ...]] = {
 
 
 def grant(record: Record, wish: Wish) -> Do:
-    """Return what is to be done for a wish. Raises FailedPrecondition when it cannot be had."""
+    """Return the action for a request. Raises FailedPrecondition if the container's phase does not allow it."""
     answer = (_WISHES_OF_LIVES if record.config.restartable else WISHES)[wish][_COLUMNS[record.phase]]
     if isinstance(answer, Refusal):
         raise FailedPrecondition(answer.because.format(record.id), remedy=answer.remedy)

@@ -1,4 +1,4 @@
-"""Read a container's log, whether it runs or not: as messages for those who take many lines in one, or a line each."""
+"""Read a container's log as `LogRecord` messages, with one line or a batch of lines in each."""
 
 from collections.abc import AsyncGenerator
 from contextlib import aclosing
@@ -13,7 +13,7 @@ from pyswarm.proto.v1 import types_pb2 as types
 
 
 async def log_records(entry: Entry, request: pb.ReadLogsRequest, *, now: float) -> AsyncGenerator[pb.LogRecord]:
-    """Yield what was asked for. Raises FailedPrecondition when its driver hands lines on to somebody else."""
+    """Yield the requested records. Raises FailedPrecondition if the log driver stores nothing locally."""
     details = details_of(entry.record)
     async with aclosing(_batches(entry, request, now=now)) as batches:
         async for lines in batches:

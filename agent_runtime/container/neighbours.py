@@ -1,4 +1,4 @@
-"""Open what a container shares with another one that runs: its pid or IPC namespace, and its /dev/shm. Blocking."""
+"""Open what a container shares with another running container: PID or IPC namespace, and /dev/shm. Blocking."""
 
 import os
 from concurrent.futures import ThreadPoolExecutor
@@ -44,7 +44,7 @@ def shared_memory(pidfd: int) -> int:
     """Return a detached copy of a container's /dev/shm. Raises OSError."""
 
     def copy() -> int:
-        # Only who is in a mount namespace may copy from it. This thread goes there for good, and ends.
+        # A mount can only be cloned from inside its namespace. This thread enters it permanently, and then exits.
         syscalls.unshare(_CLONE_FS)
         syscalls.syscall("setns", pidfd, n.CLONE_NEWNS)
         return mounts.clone_tree(Path("/dev/shm"), recursive=False)

@@ -1,7 +1,8 @@
-"""Find the devices of the node that a container is to have, and what comes with them. Blocking.
+"""Resolve the host devices that a container gets, with their mounts, variables and cgroup rules. Blocking.
 
-By path, as a directory of them, all for who is privileged, or by a request: `proto/codec/cdi.py` picks those. Hooks of
-a specification are never executed; what NVIDIA's do, making links to the driver's libraries, is done here.
+Devices are given by path, by directory, by privileged mode (all of them), or by a device request, which
+`proto/codec/cdi.py` resolves. CDI hooks are never executed; NVIDIA's, which link the driver's libraries, are emulated
+here.
 """
 
 import os
@@ -20,7 +21,7 @@ from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.proto.model.confinement import Confinement
 
 _NOT_DEVICES = frozenset({"pts", "shm", "fd", "mqueue", ".lxc", ".lxd-mounts", ".udev", "console", "ptmx"})
-"""What a privileged container does not get of /dev: it has its own."""
+"""Entries of the host's /dev that a privileged container does not get, because it has its own."""
 _NVIDIAS_HOOKS = ("nvidia-ctk", "nvidia-cdi-hook")
 _NEEDLESS_HOOKS = frozenset({"chmod", "enable-cuda-compat", "disable-device-node-modification"})
 

@@ -1,9 +1,11 @@
-"""Registries, references, the content store by digest, layers and overlay snapshots.
+"""Images: the content-addressed store, unpacked layers, registries, archives and garbage collection.
 
-`store.py` is what the daemon uses, and `catalogue.py` what is read of the images that are here.
-In: `registry.py` speaks the distribution protocol, `web.py` knows the way, `pull.py` follows both through an image;
-`archive.py` reads saved images; `content.py` keeps verified blobs; `layers.py` unpacks each stack of layers once by
-`extract.py`, which reaches files only through `beneath.py`, and `inherit.py` settles what a layer leaves to lower ones.
-Out: `recipe.py` gives archives back, for `push.py` and `outgoing.py`.
-Mounting layers belongs to `container`, which puts them under an overlay.
+The daemon uses `store.py`; `catalogue.py` answers queries about local images, and `content.py` stores verified blobs.
+
+   registry/   the distribution protocol: pull, push, authentication and proxies
+   layers/     unpacks each stack of layers once, and reproduces their archives for push and save
+   archive/    `docker save` archives and OCI layouts
+   gc/         removes unused images when the disk fills up
+
+Mounting layers as an overlay is left to `container`.
 """

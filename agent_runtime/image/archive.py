@@ -66,7 +66,7 @@ async def unpacked(chunks: AsyncIterator[bytes], near: Path) -> AsyncIterator[Pa
 
 
 def clear_leftovers(near: Path) -> None:
-    """Remove what a killed load left."""
+    """Remove the temporary files of interrupted loads."""
     for folder in near.glob(f"{_PREFIX}*"):
         erase_half(folder)
 

@@ -1,5 +1,8 @@
-"""What is on its way to this node, from registries or from other nodes: others may read it while it comes, and nobody
-goes on fetching a layer that has come by another way."""
+"""Downloads in progress, from registries or other nodes.
+
+Peers can read a layer while it is still arriving, and a download is cancelled once the same layer has arrived another
+way.
+"""
 
 import asyncio
 import os
@@ -28,7 +31,7 @@ class Documents:
 
 
 class Growing:
-    """A layer's archive while it is written. It can be read until `close`, also once it has no name any more."""
+    """A layer's archive while it is being written. It can be read until `close`, even after the file is unlinked."""
 
     def __init__(self) -> None:
         self._file: int | None = None
@@ -53,9 +56,9 @@ class Growing:
             os.close(self._file)
 
     async def follow(self) -> AsyncGenerator[tuple[bytes, bool]]:
-        """Yield each piece, and whether it is all that there is for now; an empty one every second of waiting.
+        """Yield each chunk, and whether the reader has caught up. While waiting, yield an empty chunk every second.
 
-        Raises OutOfSequence when the archive will not become whole.
+        Raises OutOfSequence if the archive will never be completed.
         """
         file, offset = None, 0
         try:
@@ -88,7 +91,7 @@ class Arrivals:
         self._changed = asyncio.Event()
 
     def documents(self, digest: str) -> Documents | None:
-        """Return those of an image that is on its way, by the digest that it is asked for by."""
+        """Return the documents of an image that is being downloaded, by the digest it was requested by."""
         return next(iter(self._images.get(digest, ())), None)
 
     def growing(self, diff_id: str) -> Growing | None:
@@ -101,7 +104,7 @@ class Arrivals:
 
     @contextmanager
     def layer(self, diff_id: str) -> Iterator[Growing]:
-        """Stay inside until the layer has its place: then it can be read all the time."""
+        """Stay in this context until the layer is stored, so that it is readable without a gap."""
         growing = Growing()
         try:
             with self._listed(self._layers, diff_id, growing):
@@ -110,8 +113,10 @@ class Arrivals:
             growing.close()
 
     async def bring(self, chain_id: str, work: Callable[[], Awaitable[bool]]) -> bool:
-        """Do what gives a layer its place, and return what that returns; False when another one was faster, and this
-        was cancelled. `work` returns whether it has brought the layer."""
+        """Run `work`, which stores a layer and returns whether it fetched it, and return its result.
+
+        If a concurrent download of the same layer finishes first, cancel `work` and return False.
+        """
         try:
             async with asyncio.timeout(None) as own:
                 with self._listed(self._bringing, chain_id, own):
@@ -126,7 +131,7 @@ class Arrivals:
         return has_brought
 
     async def until(self, holds: Callable[[], object], seconds: float | None = None) -> None:
-        """Wait until something is so that depends on what arrives, or for so long."""
+        """Wait until a condition on the downloads holds, or until `seconds` have passed."""
         with suppress(TimeoutError):
             async with asyncio.timeout(seconds):
                 while not holds():

@@ -1,8 +1,8 @@
-"""Reach files beneath a directory and nothing else, whatever links and names an archive brings.
+"""Path traversal protection: confine archive entries to one directory, whatever their names and symlinks.
 
-Paths are lists of components. They are walked from the directory's own descriptor, one component at a time; symbolic
-links on the way are resolved as if that directory were `/`, as they would be in the container; the last component is
-never followed. What is written there is decided by `extract.py`.
+Paths are lists of components. They are walked from the directory's descriptor, one component at a time. Symlinks on the
+way are resolved as if that directory were `/`, as they would be in the container; the last component is never followed.
+`extract.py` decides what is written there.
 """
 
 import os
@@ -17,13 +17,15 @@ from pyswarm.proto.errors import InvalidArgument
 
 LINKS_FOLLOWED_MAX = 40
 DEPTH_MAX = 256
-"""Directories in one another. Linux bounds a path's length, not a tree's depth: a deeper one could not be removed."""
+"""Maximum nesting of directories. Linux limits a path's length but not a tree's depth; a deeper tree could not be
+removed.
+"""
 
 _DIRECTORY = os.O_PATH | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC
 
 
 class BadLayer(InvalidArgument):
-    """A layer that tries what no honest one does, or is broken."""
+    """A layer that is malicious or corrupt."""
 
     code = "bad-layer"
     remedy = "The image is broken or malicious: have it built and pushed anew. Nothing of it was kept."
@@ -42,7 +44,7 @@ def parts_of(path: str) -> list[str]:
 
 
 class Place(NamedTuple):
-    """Where an entry belongs: in an opened directory, under a name. `path` leads there without any link."""
+    """Location of an entry: an open parent directory and a name in it. `path` leads there without any symlink."""
 
     parent: int
     name: str
@@ -65,14 +67,14 @@ def parent_of(root: int, parts: list[str], *, create: bool) -> Iterator[tuple[in
 
 
 class Folders:
-    """The directories below one into which an archive is unpacked: those on an entry's way are made.
+    """Resolves and creates the parent directories of entries below an extraction root. Use as a context manager.
 
-    The way to the last one stays open, since the next entry mostly belongs there or near. Use as a context manager.
+    The path to the last directory stays open, since the next entry is usually in or near it.
     """
 
     def __init__(self, root: int) -> None:
         self.implied: set[tuple[str, ...]] = {()}
-        """Those that no entry has described, by their paths: what lies below in other layers says how they are."""
+        """Paths of directories that have no entry of their own. They inherit their metadata from lower layers."""
         self._root = root
         self._last: tuple[list[str], _Walk] | None = None
 
@@ -83,7 +85,7 @@ class Folders:
         self.forget()
 
     def place(self, parts: list[str]) -> Place:
-        """Return where an entry belongs; good until the next is asked for. Raises BadLayer."""
+        """Return an entry's location, valid until the next call. Raises BadLayer."""
         assert parts, "the directory itself has no parent that may be touched"
         folder = parts[:-1]
         if self._last is None or self._last[0] != folder:
@@ -104,21 +106,21 @@ class Folders:
         walk.implied.clear()
 
     def forget(self) -> None:
-        """Walk anew for the next entry: something was removed that may have been on the way to the last."""
+        """Drop the cached path, because a directory on it may have been removed."""
         if self._last is not None:
             self._last[1].close()
             self._last = None
 
 
 class _Walk:
-    """One way down from a directory, with all that was opened on it."""
+    """A path walked down from a directory, with the descriptors opened along it."""
 
     def __init__(self, root: int) -> None:
         self._root = root
         self._opened: list[tuple[str, int]] = []
         """The directories from the root to here, and their names."""
         self._left: list[int] = []
-        """Those that `..` has led out of."""
+        """Descriptors of directories that were left through `..`."""
         self.implied: set[tuple[str, ...]] = set()
 
     @property
@@ -135,7 +137,7 @@ class _Walk:
         self._left, self._opened = [], []
 
     def back_towards(self, parts: list[str]) -> list[str]:
-        """Go up to the last directory that lies on another way from the root, too; return the rest of that way."""
+        """Go up to the deepest directory shared with the path `parts`, and return the rest of that path."""
         shared = 0
         while shared < min(len(parts), len(self._opened)) and parts[shared] == self._opened[shared][0]:
             shared += 1
@@ -169,7 +171,7 @@ class _Walk:
             waiting.extendleft(reversed(target.split("/")))
 
     def _enter(self, name: str, *, create: bool) -> bool:
-        """Go into a directory, which may have to be made; False for a symbolic link."""
+        """Enter a directory, creating it if needed. Return False for a symlink."""
         parent = self.here
         try:
             descriptor = os.open(name, _DIRECTORY, dir_fd=parent)
@@ -185,7 +187,7 @@ class _Walk:
                 return False
             if not (create and is_whiteout(parent, name)):
                 raise BadLayer(f"{name} is used as a directory in the layer but is none") from None
-            make_directory(parent, name)  # what was below is gone: this one is new
+            make_directory(parent, name)  # the whiteout hides the lower layers, so this directory is new
             descriptor = os.open(name, _DIRECTORY, dir_fd=parent)
         self._opened.append((name, descriptor))
         return True

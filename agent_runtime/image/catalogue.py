@@ -1,4 +1,4 @@
-"""The images that are here, by name, id and digest: what is read of them. `store.py` brings and removes them."""
+"""Queries on local images by name, id and digest. `store.py` adds and removes images."""
 
 from collections import Counter, defaultdict
 from collections.abc import Collection, Mapping
@@ -31,7 +31,7 @@ class LocalImage(Struct, frozen=True):
     config: Mapping[str, Any]
     layers: tuple[Path, ...]
     lone_tag: str = ""
-    """What an archive called it, when that was a tag without a repository, which is no name."""
+    """The archive's tag for the image, if it had no repository and so is not a valid name."""
     loaded_as: tuple[str, ...] = ()
     """The names that an archive gave it."""
 
@@ -39,14 +39,14 @@ class LocalImage(Struct, frozen=True):
 class Catalogue:
     def __init__(self, directory: Path, content: ContentStore, layers: LayerStore) -> None:
         self.nothing = directory / "no-layers"
-        """What an image without layers stands on: overlayfs wants one."""
+        """The lower directory for an image without layers: overlayfs requires one."""
         self.nothing.mkdir(exist_ok=True)
         self._content = content
         self._layers = layers
         self._facts: dict[str, Facts] = {}
-        """By the digest of the manifest."""
+        """Keyed by manifest digest."""
         self._sizes: dict[str, int] = {}
-        """Of the files in layers, by chain id."""
+        """Total size of each layer's files, by chain id."""
         self.references = References(directory / "images.json", self.is_complete)
 
     def images(self) -> list[pb.Image]:
@@ -54,7 +54,7 @@ class Catalogue:
         found: dict[str, tuple[pb.Image, set[str]]] = {}
         for digest, names in sorted(self.references.by_digest().items()):
             image = self.facts(digest).listed
-            # The same image may have come in two wrappings, as from a registry and from an archive.
+            # One image may have two manifests, for example one from a registry and one from an archive.
             found.setdefault(image.id, (image, set()))[1].update(names)
         listed = []
         for _, (image, of_all) in sorted(found.items()):
@@ -91,7 +91,7 @@ class Catalogue:
         return images
 
     async def layer_sizes(self, images: Collection[Facts]) -> Mapping[str, int]:
-        """Return how much is in the files of their layers, and maybe of others, by chain id."""
+        """Return the size of the files in these images' layers, by chain id. The result may include other layers."""
         layers = {chain: diff for each in images for chain, diff in zip(each.chains, each.diff_ids, strict=True)}
         unknown = {chain: diff for chain, diff in layers.items() if chain not in self._sizes}
 
@@ -108,10 +108,10 @@ class Catalogue:
         return self._sizes
 
     def find(self, wanted: str) -> tuple[str, str]:
-        """Return (manifest digest, the reference it was found by, or "" for an id or its beginning)."""
+        """Return the manifest digest and the reference that matched; the reference is "" for an id or an id prefix."""
         start = wanted.removeprefix("sha256:")
         if len(start) >= _SHORTEST_ID and all(c in "0123456789abcdef" for c in start):
-            # Of an image in two wrappings the one that a registry has: pushed elsewhere it keeps its digest.
+            # If an image has two manifests, prefer the registry's: it keeps its digest when pushed elsewhere.
             names = self.references.by_digest()
             known = sorted(names, key=lambda digest: (bool(names[digest]), self.facts(digest).is_packed, digest))
             ids = {self.facts(digest).listed.id: digest for digest in known}
@@ -142,7 +142,9 @@ class Catalogue:
         return None if digest is None else (digest, name)
 
     def pinned(self, wanted: str) -> str:
-        """Return the one name with a digest that a tag is listed for: services pull what they were resolved to."""
+        """Return the single digest-pinned name under which a tag is stored. Services pull by the digest
+        they resolved.
+        """
         try:
             tagged = str(parse_reference(wanted))
         except InvalidReference:
@@ -173,8 +175,11 @@ class Catalogue:
         return manifest, config
 
     def repositories(self, blobs: Collection[str], *, by_any_name: bool) -> list[ImageReference]:
-        """Return the repositories from which images with some of these blobs were pulled, or to which they were
-        pushed; those with most first. `by_any_name`: also those that such an image is only named after."""
+        """Return the repositories that images with any of these blobs were pulled from or pushed to, most matches
+        first.
+
+        With `by_any_name`, also include repositories that such an image is only tagged with.
+        """
         found = Counter[ImageReference]()
         for digest, names in self.references.by_digest().items():
             count = len({*self.facts(digest).blobs} & {*blobs})
@@ -186,13 +191,13 @@ class Catalogue:
         return sorted(found, key=lambda place: (-found[place], place.name))
 
     def packings(self, diff_ids: Collection[str]) -> dict[str, list[Descriptor]]:
-        """Return what these layers are in registries, as far as the manifests of any images here say."""
+        """Return the compressed blobs of these layers in registries, according to the manifests of all local images."""
         found: dict[str, dict[str, Descriptor]] = {diff_id: {} for diff_id in diff_ids}
         for digest in sorted(self.references.digests()):
             facts = self.facts(digest)
             pairs = zip(facts.diff_ids, facts.blobs, strict=True)
             if any(diff_id in found and blob != diff_id and blob not in found[diff_id] for diff_id, blob in pairs):
-                with suppress(OSError, WrongDigest):  # another image's damage is not in this one's way
+                with suppress(OSError, WrongDigest):  # another image's corruption must not affect this one
                     for diff_id, blob in zip(facts.diff_ids, self._documents(digest)[0].layers, strict=True):
                         if diff_id in found and blob.digest != diff_id:
                             found[diff_id].setdefault(blob.digest, blob)
@@ -203,7 +208,7 @@ class Catalogue:
         return self._content.read(digest)
 
     def config_of(self, digest: str) -> bytes:
-        """Return an image's config as it was made. Raises WrongDigest."""
+        """Return an image's original config bytes. Raises WrongDigest."""
         return self._content.read(self.facts(digest).listed.id)
 
     def facts(self, digest: str) -> Facts:
@@ -212,7 +217,7 @@ class Catalogue:
         return self._facts[digest]
 
     def is_complete(self, digest: str) -> bool:
-        """Whether everything of a manifest is here, and whole."""
+        """Return whether a manifest, its config and all its layers are present and intact."""
         try:
             self._documents(digest)
         except (OSError, WrongDigest):
@@ -220,11 +225,11 @@ class Catalogue:
         return all(self._layers.has(chain) for chain in self._facts[digest].chains)
 
     def has_recipes(self, digest: str) -> bool:
-        """Whether the layers' archives can be put together, of an image that is complete."""
+        """Return whether the layer archives of a complete image can be reproduced."""
         return all(map(self._layers.recipes.has, self._facts[digest].diff_ids))
 
     def needed(self) -> dict[str, Facts]:
-        """Return what is known of every image by the digest of its manifest, and forget the rest."""
+        """Return every image's info by manifest digest, and drop cached data of removed images."""
         self._facts = {digest: self.facts(digest) for digest in self.references.digests()}
         chains = {chain for facts in self._facts.values() for chain in facts.chains}
         self._sizes = {chain: size for chain, size in self._sizes.items() if chain in chains}

@@ -1,4 +1,4 @@
-"""What a registry asks for with status 401 (pure): the challenges of `WWW-Authenticate`, as in RFC 9110, 11.6.1."""
+"""Parse the `WWW-Authenticate` challenges of a registry's 401 response (RFC 9110, 11.6.1). Pure."""
 
 import re
 from collections.abc import Iterable
@@ -14,7 +14,7 @@ _ESCAPED = re.compile(r"\\(.)")
 
 
 class Challenge(Struct, frozen=True):
-    """One way to show who asks. `scheme` and the names of parameters are in lower case."""
+    """One authentication scheme with its parameters. `scheme` and parameter names are in lower case."""
 
     scheme: str
     parameters: dict[str, str] = {}

@@ -1,4 +1,4 @@
-"""Make room on a full disk by removing images. Which may go, and in which order, `leaving.py` decides."""
+"""Image garbage collector: frees disk space by removing images. `policy.py` decides which, and in which order."""
 
 import asyncio
 from collections import defaultdict
@@ -22,12 +22,15 @@ log = get_logger(__name__)
 
 _ANSWER_SECONDS = 20.0
 _ASKED_AGAIN_SECONDS = 3600.0
-"""After a registry has not vouched for an image."""
+"""How long to wait before asking a registry again that did not confirm an image."""
 
 
 class Clearing:
-    """`used_at`: when images were last wanted, by id. `in_use`: the ids of those that containers have or are about to.
-    `kept`: the agent's file of what the cluster needs here. `tell` hears the id of each that has gone."""
+    """`used_at` holds the time of each image's last use, by id. `in_use` returns the ids that containers use or are
+    about to.
+
+    `kept` is the agent's file of the images that the cluster needs here. `on_removed` is called with each removed id.
+    """
 
     def __init__(
         self,
@@ -46,10 +49,10 @@ class Clearing:
         self._tell = tell
         self._clock = clock
         self._refusals: dict[str, tuple[float, str]] = {}
-        """When and why, by REPOSITORY@DIGEST, or by the name of a registry that did not answer."""
+        """Time and reason, keyed by REPOSITORY@DIGEST, or by the name of a registry that did not answer."""
 
     async def forecast(self, disk: Fullness, mark_percent: int) -> pb.ImagesLeaving:
-        """Return what would leave and why the rest would not. No registry is asked."""
+        """Return which images would be removed and why the others would stay, without contacting any registry."""
         cached, sizes = await self._cached(), await self._sizes()
         images, now = list(self._candidates()), self._clock.now()
         turns = in_turn([*images, cached], sizes, now=now)
@@ -65,8 +68,8 @@ class Clearing:
         )
 
     async def make_room(self, disk: Fullness, mark_percent: int) -> None:
-        """Remove images until the disk is below the mark, or none may go. Raises ResourceExhausted."""
-        # What was removed during a pull is deleted at its end: until then the disk seems fuller than it is.
+        """Remove images until disk usage is below the mark, or none is removable. Raises ResourceExhausted."""
+        # Images removed during a pull are only deleted when it ends. Until then the disk looks fuller than it is.
         wanted = 0 if self._store.has_garbage else bytes_to_free(disk, mark_percent)
         before = self._clock.monotonic() - _ASKED_AGAIN_SECONDS
         self._refusals = {key: refusal for key, refusal in self._refusals.items() if refusal[0] > before}
@@ -76,15 +79,15 @@ class Clearing:
             if not going:
                 return
             if not all([turn.image.is_copy or await self._is_vouched_for(turn.image) for turn in going]):
-                continue  # others take their place
-            # Registries take their time, in which somebody may have come to want an image, or have named it.
+                continue  # choose other images instead
+            # While the registries were queried, an image may have been used or tagged.
             as_they_are = {each.id: each for each in self._candidates()}
             gone = [turn for turn in going if as_they_are.get(turn.image.id) == turn.image]
             if not gone:
                 return
             await self._store.remove_all({turn.image.id for turn in gone})
             for image, frees in ((turn.image, turn.frees) for turn in gone):
-                log.info("an image has left to make room", image=image.id, sources=image.sources, bytes=frees)
+                log.info("removed an image to free disk space", image=image.id, sources=image.sources, bytes=frees)
                 self._tell(image.id)
                 wanted -= frees
 
@@ -128,13 +131,13 @@ class Clearing:
                 sources=tuple(sorted(sources)),
                 used_at=max(self._used_at.get(image_id, 0.0), *moments),
                 needed_by="a container" if image_id in in_use else needed_by,
-                # Until managers have said what they need here, any copy may be one that they count on.
+                # Until the managers have reported what they need here, they may be counting on any copy.
                 is_copy=bool(kept) and len(pinned) == len(names) and all(origins.of(d).is_copy for d in wrappings),
                 refusal=refusals[0] if refusals and all(refusals) else "",
             )
 
     async def _cached(self) -> Candidate:
-        """Return the layers of builds, under way and remembered, as if they were one image."""
+        """Return the layers of running builds and of the build cache, as one pseudo-image."""
         holds = self._store.making.holds
         stacks = await to_its_end(lambda: {held.stack for _, held, _ in holds.all() if held}, takes_long=True)
         stacks.update(stack for held in holds.passing.values() for stack in held)
@@ -146,7 +149,7 @@ class Clearing:
 
 
 def _by_id(known: Catalogue) -> dict[str, dict[str, list[str]]]:
-    """Return the names of each image by its manifests: it may have come from a registry and from an archive."""
+    """Return each image's names by manifest: it may have come from both a registry and an archive."""
     found = defaultdict[str, dict[str, list[str]]](dict)
     for digest, names in known.references.by_digest().items():
         found[known.facts(digest).listed.id][digest] = names

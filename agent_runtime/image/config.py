@@ -1,7 +1,7 @@
-"""Read an image's config (pure): the members of the OCI image specification and Docker's, each of its own kind.
+"""Parse and validate an image config: the fields of the OCI image specification and Docker's. Pure.
 
-Builders write `null` for a list that is empty, and a lone text for a command of one word. Whoever reads an image after
-this module gets lists, objects and texts, and need not know. Members that nobody knows stay as they are.
+Builders write `null` for an empty list, and a bare string for a one-word command. This module normalises those, so
+later code gets lists, objects and strings. Unknown fields are left unchanged.
 """
 
 from collections.abc import Callable, Iterator, Mapping
@@ -14,13 +14,13 @@ _TEXTS = ("User", "WorkingDir", "StopSignal")
 _LISTS = ("Env", "Entrypoint", "Cmd", "Shell", "OnBuild")
 _COMMANDS = ("Entrypoint", "Cmd", "Shell")
 _OBJECTS = ("Volumes", "ExposedPorts", "Labels")
-_REMEDY = "Build the image anew, with a tool that keeps to the OCI image specification."
+_REMEDY = "Rebuild the image with a tool that follows the OCI image specification."
 
 
 def read_config(data: bytes, what: str) -> dict[str, Any]:
-    """Return the config of an image that is to be taken in.
+    """Validate and normalise the config of an image that is being added.
 
-    Raises InvalidArgument for one that is malformed, FailedPrecondition for one of another operating system.
+    Raises InvalidArgument if it is malformed, and FailedPrecondition if it is for another operating system.
     """
     document = read_json(data, f"the config of {what}")
     for problem in _problems(document):
@@ -34,7 +34,7 @@ def read_config(data: bytes, what: str) -> dict[str, Any]:
 
 
 def normalised(document: Mapping[str, Any]) -> dict[str, Any]:
-    """Return a config as everybody behind may read it; a member of the wrong kind counts as one that is missing."""
+    """Return a config with uniform types. A field of the wrong type is treated as missing."""
     settings = document.get("config")
     rootfs = document.get("rootfs")
     return {
@@ -46,7 +46,7 @@ def normalised(document: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def normalised_settings(settings: Mapping[str, Any]) -> dict[str, Any]:
-    """The same for the `config` object alone: what a container of the image is started with."""
+    """Normalise the `config` object alone: the settings that a container of the image starts with."""
     found = dict(settings)
     for names, of_kind, empty in _KINDS:
         for name in names:
@@ -80,7 +80,7 @@ _WORDS = {str: "a text", list: "a list of texts", dict: "an object"}
 
 
 def _problems(document: Mapping[str, Any]) -> Iterator[str]:
-    """Yield what is of the wrong kind. `null` is none for any member."""
+    """Yield a message for each field of the wrong type. `null` is accepted for any field."""
     settings = document.get("config") or {}
     if not isinstance(settings, dict):
         yield "`config` is not an object"

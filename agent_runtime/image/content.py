@@ -1,4 +1,6 @@
-"""Blobs by digest: written aside while they are hashed, synced, and given their name only when the digest is right."""
+"""Content-addressed blob store. A blob is hashed into a temporary file, synced, and renamed only if its
+digest matches.
+"""
 
 import errno
 import hashlib
@@ -20,7 +22,7 @@ class ContentStore:
     def __init__(self, directory: Path) -> None:
         self._directory = directory
         directory.mkdir(parents=True, exist_ok=True, mode=0o700)
-        # What a killed download left.
+        # Left by interrupted downloads.
         for path in directory.glob(".new-*"):
             path.unlink()
 
@@ -39,20 +41,20 @@ class ContentStore:
         return True
 
     def read(self, digest: str) -> bytes:
-        """Return a small blob, verified again: the disk may lie. Raises WrongDigest."""
+        """Return a small blob, verified again in case the disk has corrupted it. Raises WrongDigest."""
         data = self.path(digest).read_bytes()
         if digest_of(data) != digest:
             raise WrongDigest(f"blob {digest} is damaged on this node's disk")
         return data
 
     def aside(self) -> Path:
-        """Return a name for a file that the next daemon clears away."""
+        """Return a path for a temporary file, which the next daemon removes if it is left behind."""
         return self._directory / f".new-{os.urandom(8).hex()}"
 
     async def write(self, digest: str, size: int, chunks: AsyncIterator[bytes], growing: Growing | None = None) -> None:
-        """Keep what `chunks` bring if it hashes to `digest`. `growing` is told how far it is.
+        """Store `chunks` if they hash to `digest`, reporting progress to `partial_layer`.
 
-        Raises WrongDigest, ResourceExhausted; keeps nothing then.
+        Raises WrongDigest or ResourceExhausted, and stores nothing in that case.
         """
         aside = self._directory / f".new-{check_digest(digest).removeprefix('sha256:')}-{os.urandom(4).hex()}"
         seen, count = hashlib.sha256(), 0
@@ -64,7 +66,7 @@ class ContentStore:
                     seen.update(chunk)
                     count += len(chunk)
                     if 0 <= size < count:
-                        raise WrongDigest(f"blob {digest} is longer than the {size} bytes it was said to have")
+                        raise WrongDigest(f"blob {digest} is longer than the {size} bytes declared for it")
                     file.write(chunk)
                     if growing is not None:
                         file.flush()
@@ -72,7 +74,7 @@ class ContentStore:
                 file.flush()
                 if growing is not None and "sha256:" + seen.hexdigest() == digest:
                     growing.has(count, is_whole=True)
-                # A large blob takes its time, in which others want to be served.
+                # Syncing a large blob is slow and must not block the event loop.
                 await to_its_end(partial(os.fsync, file.fileno()), takes_long=True)
             found = "sha256:" + seen.hexdigest()
             if found != digest:
@@ -84,7 +86,7 @@ class ContentStore:
             aside.unlink(missing_ok=True)
 
     def put(self, data: bytes) -> str:
-        """Keep a small blob and return its digest."""
+        """Store a small blob and return its digest."""
         digest = digest_of(data)
         aside = self.aside()
         try:
@@ -116,7 +118,7 @@ def sync_directory(directory: Path) -> None:
 
 
 def disk_error(error: OSError, what: str, folder: Path | None = None) -> ResourceExhausted | Internal:
-    """`folder` is where `what` was to go: a failed write names no file."""
+    """Convert an OSError from writing `what` into `folder`. A failed write does not name its file."""
     failure: ResourceExhausted | Internal
     if error.errno in (errno.ENOSPC, errno.EDQUOT):
         where = f" on the disk of {folder}" if folder is not None else ""

@@ -1,7 +1,7 @@
-"""Ask one of Docker's credential helpers, programs that keep logins elsewhere, for the login at a registry.
+"""Get a registry login from a Docker credential helper.
 
-`docker-credential-NAME get` reads the registry's address and answers with JSON. What it writes to its standard error is
-its administrator's business, and in the daemon's log. The daemon never forks: see `test_agent_runtime_rules.py`.
+`docker-credential-NAME get` reads the registry's address and answers with JSON. Its standard error goes to the daemon's
+log, for the administrator. The daemon never forks: see `test_agent_runtime_rules.py`.
 """
 
 import os
@@ -20,7 +20,7 @@ PATIENCE_SECONDS = 30.0
 _ANSWER_BYTES_MAX = 1 << 20
 _NAME = re.compile(r"[A-Za-z0-9_.-]+")
 _UNKNOWN = "credentials not found"
-"""So do all helpers say that they have no login for a registry."""
+"""The message with which all helpers report that they have no login for a registry."""
 
 
 class _Answer(msgspec.Struct, frozen=True, rename="pascal"):
@@ -90,7 +90,7 @@ def _run(program: str, question: bytes, deadline: float, now: Callable[[], float
 
 def _read(descriptor: int, seconds: float) -> bytes | None:
     """Return what comes next, b"" at the end, None when nothing comes in time."""
-    waiting = select.poll()  # not `select`, which knows a thousand descriptors only
+    waiting = select.poll()  # not `select`, which is limited to about a thousand descriptors
     waiting.register(descriptor, select.POLLIN)
     if not waiting.poll(max(0.0, seconds) * 1000):
         return None

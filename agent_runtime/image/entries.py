@@ -1,6 +1,6 @@
-"""Read the entries of a layer's tar as they come, within bounds: whoever made it may mean harm.
+"""Streaming reader of a layer's tar archive, with size limits because the archive may be malicious.
 
-What an entry becomes on disk is decided by `extract.py`.
+`extract.py` decides what an entry becomes on disk.
 """
 
 import io
@@ -15,13 +15,13 @@ from pyswarm.agent_runtime.image.beneath import BadLayer
 ENTRIES_MAX = 2_000_000
 BYTES_MAX = 100 * 1024**3
 STREAM_BYTES_MAX = BYTES_MAX + (1 << 30)
-"""Of an unpacked archive: its files, and room for their headers."""
+"""Limit for a decompressed archive: its files plus their headers."""
 HEADER_BYTES_MAX = 1024**2
-"""Of a long name or a block of attributes, which are read into memory."""
+"""Limit for a long name or a block of attributes, which are read into memory."""
 
 _READ_BYTES = 1 << 18
 _FILE_HEADER = struct.Struct("100s8s8s8s12s12s8sc188x155s12x")
-"""Name, mode, user, group, size, time, checksum, kind, and what stands before the name (POSIX's ustar)."""
+"""Name, mode, uid, gid, size, mtime, checksum, type flag and name prefix (POSIX ustar)."""
 _InvalidHeader: type[Exception] = tarfile.InvalidHeaderError  # type: ignore[attr-defined]
 _TruncatedHeader: type[Exception] = tarfile.TruncatedHeaderError  # type: ignore[attr-defined]
 _HEADERS = (
@@ -34,7 +34,7 @@ _HEADERS = (
 
 
 class Watched(io.RawIOBase):
-    """A stream that shows somebody all that is read from it."""
+    """A stream that passes everything read from it to a callback."""
 
     def __init__(self, source: IO[bytes], show: Callable[[bytes], None]) -> None:
         self._source = source
@@ -59,7 +59,9 @@ class Watched(io.RawIOBase):
 
 
 class _Forward:
-    """A stream as a file in which nobody goes back. tarfile's own copies all that it has read ahead at each read."""
+    """A stream as a file that only seeks forward. tarfile's own stream copies its whole read-ahead buffer
+    on each read.
+    """
 
     def __init__(self, source: IO[bytes] | Watched) -> None:
         self._source = source
@@ -102,11 +104,11 @@ def opened_tar(stream: IO[bytes] | Watched) -> Iterator[tarfile.TarFile]:
 
 
 def entries(tar: tarfile.TarFile) -> Iterator[tarfile.TarInfo]:
-    """Yield what is in an archive. Raises BadLayer when it is too much."""
+    """Yield the entries of an archive. Raises BadLayer if it exceeds the limits."""
     count = total = 0
     entry = None
     while (entry := _next(tar, entry)) is not None:
-        # tarfile remembers all it has seen, to look things up that we never ask for.
+        # tarfile remembers every entry, for lookups that are never used here.
         tar.members = []  # type: ignore[attr-defined]
         count += 1
         total += entry.size
@@ -140,7 +142,7 @@ def content_of(tar: tarfile.TarFile, entry: tarfile.TarInfo) -> Iterator[bytes |
 
 
 class _Entry(tarfile.TarInfo):
-    """An entry whose headers are bounded before they are read, and right."""
+    """An entry whose headers are size-checked before they are read, and validated."""
 
     @classmethod
     def frombuf(cls, buf: bytes | bytearray, encoding: str, errors: str) -> Self:
@@ -155,13 +157,15 @@ class _Entry(tarfile.TarInfo):
 
     @classmethod
     def _of_a_usual_file(cls, header: bytes | bytearray, encoding: str, errors: str) -> Self | None:
-        """Read the header that nearly all entries have, in a fifth of tarfile's time, but for its owner's names."""
+        """Fast path for the header of a regular file, five times faster than tarfile's. It skips the user and group
+        names.
+        """
         try:
             name, *numbers, written_sum, kind, prefix = _FILE_HEADER.unpack(header)
             mode, uid, gid, size, mtime, checksum = (int(text.rstrip(b" \0"), 8) for text in (*numbers, written_sum))
         except (struct.error, ValueError):
             return None
-        # The checksum counts its own place as blanks.
+        # The checksum is computed with its own field filled with spaces.
         if kind != tarfile.REGTYPE or checksum != sum(header) - sum(written_sum) + len(written_sum) * ord(" "):
             return None
         name, prefix = name.partition(b"\0")[0], prefix.partition(b"\0")[0]

@@ -1,6 +1,6 @@
-"""Images as nodes hand them to each other: documents, then layers by their diff ids, compressed in whatever way.
+"""Peer-to-peer image transfer: first an image's documents, then its layers by diff id, in any compression.
 
-The worker carries them (worker/layers). Who may read is its matter; whether what comes is right is decided here.
+The worker transports the data and authorizes readers (worker/image_peers). This module verifies what arrives.
 """
 
 import os
@@ -35,8 +35,9 @@ from pyswarm.proto.v1 import layers_pb2 as pb
 
 SLACK_BYTES = 16 << 20
 _LOOSER_MAX = 16
-"""A node may send a layer in so many times the bytes that its manifest names, and SLACK_BYTES more: it may have a
-plain tar or compresses it quickly, where the manifest's may be of xz."""
+"""A peer may send a layer in this many times its size in the manifest, plus SLACK_BYTES. The peer may send a plain or
+quickly compressed tar where the manifest's blob is xz.
+"""
 _ASK_ANOTHER = "Nothing was kept: ask another node, or the registry."
 _NO_RECIPE = "an earlier version has unpacked it, and kept no notes by which it could be put together again"
 
@@ -56,10 +57,10 @@ class Exchange:
         self._arrivals = arrivals
         self._uncollected = uncollected
 
-    # Giving
+    # Sending
 
     async def offer(self, name: str) -> pb.ImageOffer:
-        """Return the image of a name with a tag, as the cluster could have it from here. Raises NotFound."""
+        """Describe a tagged image as this node could serve it to the cluster. Raises NotFound."""
         reference = parse_reference(name)
         digest, _ = self._known.find(self._known.pinned(str(reference)) or str(reference))
         facts, origin = self._known.facts(digest), self._known.references.origins.of(digest)
@@ -76,7 +77,7 @@ class Exchange:
         return offer
 
     async def documents(self, digest: str, wait_seconds: float) -> pb.ImageDocuments:
-        """Return those of an image that is here or on its way. Raises NotFound."""
+        """Return the documents of an image that is present or being downloaded. Raises NotFound."""
         await self._arrivals.until(partial(self._found, digest), wait_seconds)
         found = self._documents(digest)
         stack = zip(found.diff_ids, chain_ids(found.diff_ids), strict=True)
@@ -84,7 +85,9 @@ class Exchange:
         return pb.ImageDocuments(index=found.index, manifest=found.manifest, config=found.config, whole=whole)
 
     async def read_layer(self, digest: str, diff_id: str, wait_seconds: float) -> AsyncGenerator[pb.LayerPiece]:
-        """Yield a layer of an image, also while it comes. Raises NotFound; OutOfSequence when it breaks off."""
+        """Yield a layer of an image, even while it is being downloaded. Raises NotFound, or OutOfSequence if that
+        fails.
+        """
         await self._arrivals.until(partial(self._found, digest), wait_seconds)
         stack = self._documents(digest).diff_ids
         if diff_id not in stack:
@@ -106,7 +109,8 @@ class Exchange:
         yield pb.LayerPiece(is_last=True)
 
     async def _put_together(self, diff_id: str, chain: str) -> AsyncGenerator[bytes]:
-        # Nothing is kept from being collected for a reader, which may be slow: it goes on elsewhere.
+        # Garbage collection is not paused for a reader, which may be slow. If the layer is removed, it tries another
+        # source.
         pieces = _compressed(self._layers.archive(chain, diff_id))
         try:
             while (data := await to_its_end(partial(next, pieces, None))) is not None:
@@ -142,12 +146,12 @@ class Exchange:
         known = self._known
         return Documents(index, known.manifest_of(digest), known.config_of(digest), known.facts(digest).diff_ids)
 
-    # Taking
+    # Receiving
 
     async def begin(self, request: pb.BeginImageRequest) -> AsyncGenerator[pb.ImageBegun]:
-        """Yield which layers are missing; and again, with none, once the image has its name.
+        """Yield the missing layers; then yield again, with none, once the image is stored under its name.
 
-        Raises WrongDigest; NotFound for the documents of another platform.
+        Raises WrongDigest, or NotFound for the documents of another platform.
         """
         wanted = parse_reference(request.reference)
         documents = _checked(request.documents, wanted.digest, str(wanted))
@@ -171,8 +175,9 @@ class Exchange:
         yield pb.ImageBegun()
 
     async def add_layer(self, pieces: AsyncIterator[pb.LayerPiece]) -> None:
-        """Take a layer of an image that was begun. Raises WrongDigest, Unavailable when it ends early; keeps nothing
-        then."""
+        """Receive a layer of an image started with `begin`. Raises WrongDigest, or Unavailable if the stream ends
+        early, and stores nothing in that case.
+        """
         first = await anext(pieces, pb.LayerPiece())
         documents = self._arrivals.documents(first.digest)
         if documents is None or first.position not in range(len(documents.diff_ids)):
@@ -204,7 +209,7 @@ class Exchange:
 
 
 def _checked(sent: pb.ImageDocuments, digest: str, what: str) -> Documents:
-    """Return the documents if each is the one that the one before it names, the first being `digest`."""
+    """Verify the chain of digests from `digest` through index, manifest and config, and return the documents."""
     if sent.index:
         _check(sent.index, digest, f"the index of {what}")
         index = read_json(sent.index, f"the index of {what}")
@@ -226,7 +231,7 @@ def _check(data: bytes, digest: str, what: str) -> None:
 
 
 async def _write(path: Path, pieces: AsyncIterator[pb.LayerPiece], growing: Growing, most: int) -> None:
-    """Write an archive of at `most` so many bytes. It is needed only until it is unpacked, and so is not synced."""
+    """Write an archive of at most `max_bytes`. It is only needed until it is unpacked, so it is not synced."""
     try:
         with os.fdopen(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, 0o600), "wb") as file:
             growing.lies_in(path)
@@ -244,7 +249,7 @@ async def _write(path: Path, pieces: AsyncIterator[pb.LayerPiece], growing: Grow
 
 
 def _compressed(archive: Iterable[bytes]) -> Generator[bytes]:
-    """Yield a piece, which may be empty, for each megabyte. Level 1 keeps up with a gigabit on one core."""
+    """Yield a possibly empty chunk for each megabyte. Level 1 keeps up with a gigabit link on one core."""
     compressor = zstandard.ZstdCompressor(level=1).compressobj()
     yield from map(compressor.compress, gathered(archive))
     yield compressor.flush()

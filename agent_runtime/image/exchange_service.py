@@ -1,4 +1,4 @@
-"""The LayerExchange service: decode, call, encode."""
+"""gRPC servicer of the LayerExchange service; `exchange.py` does the work."""
 
 from collections.abc import AsyncIterator, Callable
 from contextlib import aclosing

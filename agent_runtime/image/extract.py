@@ -1,9 +1,10 @@
-"""Write a layer's tar into a directory: files with owners, modes, times and attributes, whiteouts as overlayfs has
-them. Files that are copied into a container come the same way, but for the whiteouts.
+"""Extract a layer's tar archive into a directory, with owners, modes, times, attributes and overlayfs whiteouts.
 
-Every name is reached through `beneath.py`, so that `..`, absolute paths, links that point outside and links that
-replace directories touch nothing else. The archive is read by `entries.py`; hashing and decompression belong to
-`layers.py`.
+Files copied into a container are extracted the same way, but without whiteouts.
+
+Every path is resolved through `safe_paths.py`, so that `..`, absolute paths, symlinks that point outside and symlinks
+that replace directories cannot touch anything else. `tar_reader.py` reads the archive; `layer_store.py` hashes and
+decompresses it.
 """
 
 import errno
@@ -35,12 +36,13 @@ AUFS_OWN = ".wh..wh."
 
 _PAX_XATTR = "SCHILY.xattr."
 _REFUSED_NAMES = (errno.ENAMETOOLONG, errno.ENOTDIR, errno.EISDIR, errno.EINVAL, errno.ELOOP, errno.EPERM, errno.EEXIST)
-"""What a file system answers to entries that no file system could have held."""
+"""Errors with which a file system rejects entries that no file system could hold."""
 
 
 class Copying(NamedTuple):
-    """How files that are no layer are written. `replaces_kinds`: a directory may take the place of anything else, and
-    anything that of a directory. `owner`: the user and group that all belongs to, whatever the archive says."""
+    """Options for extracting plain files rather than a layer. With `replaces_kinds`, directories and non-directories
+    may replace each other. `owner` overrides the user and group in the archive.
+    """
 
     replaces_kinds: bool = False
     owner: tuple[int, int] | None = None
@@ -59,12 +61,11 @@ def extract(
 ) -> set[tuple[str, ...]]:
     """Extract the tar in `stream` under the directory descriptor, which must be readable.
 
-    Return the directories that no entry has described: `inherit.py` says how they are.
-    `into` is for files that are no layer: where in the directory they belong, among others that may be in use.
-    `copying` says how they are written. `recorder` is told which files of a
-    layer have what of the archive.
+    Return the directories that have no entry of their own; `inherit.py` sets their metadata. With `into`, the archive
+    holds plain files rather than a layer: they are written to that subdirectory according to `copying`, among files
+    that may be in use. `recorder` is given the position of each of a layer's files in the archive.
 
-    Raises BadLayer, and OSError when the disk fails; leaves what was written so far.
+    Raises BadLayer, and OSError when the disk fails. What was written so far is left in place.
     """
     place = into.split("/") if into else []
     try:
@@ -85,7 +86,7 @@ def extract(
 
 
 class _Writer:
-    """Makes what entries describe, whatever they replace. `place` is where in the directory they belong."""
+    """Creates what entries describe, replacing whatever is there. `prefix` is their subdirectory."""
 
     def __init__(
         self, tar: tarfile.TarFile, directory: int, folders: Folders, place: list[str], recorder: Recorder | None
@@ -96,7 +97,9 @@ class _Writer:
         self._place = place
         self._recorder = recorder
         self._times: dict[tuple[str, ...], int] = {}
-        """Of directories, in nanoseconds: they come last, since writing into one changes its time."""
+        """Modification times of directories, in nanoseconds. They are set last, since writing into a directory changes
+        its time.
+        """
 
     def finish(self) -> None:
         self._folders.forget()
@@ -167,7 +170,7 @@ class _Writer:
 
 
 class _Layer(_Writer):
-    """An image's layer: the last entry of a name counts, and whiteouts hide what layers below have."""
+    """Writes an image layer: the last entry of a name wins, and whiteouts hide files of lower layers."""
 
     def take(self, entry: tarfile.TarInfo) -> None:
         self._write(entry)
@@ -205,7 +208,7 @@ class _Layer(_Writer):
 
     def finish(self) -> None:
         super().finish()
-        # Notes that an old storage driver kept for itself; files in them were there to be linked to.
+        # Metadata of the old AUFS storage driver. The files in it only served as hard link targets.
         for name in os.listdir(self._directory):
             if name.startswith(AUFS_OWN):
                 self._clear(Place(self._directory, name, (name,)))
@@ -225,7 +228,7 @@ class _Layer(_Writer):
 
 
 class _Files(_Writer):
-    """Files for a container, which may run and have its own ideas of them meanwhile."""
+    """Writes files into a container, which may be running and changing them concurrently."""
 
     def __init__(
         self, tar: tarfile.TarFile, directory: int, folders: Folders, place: list[str], copying: Copying
@@ -236,7 +239,7 @@ class _Files(_Writer):
     def take(self, entry: tarfile.TarInfo) -> None:
         named = parts_of(entry.name)
         if not named:
-            return  # the place itself stays as it is
+            return  # the destination itself is left unchanged
         parts = [*self._place, *named]
         if entry.isdir():
             self._times[tuple(parts)] = _nanoseconds(entry)
@@ -258,7 +261,7 @@ class _Files(_Writer):
 
 
 def _record(entry: tarfile.TarInfo, path: tuple[str, ...], recorder: Recorder) -> None:
-    """Tell where in the archive a file's content is: of a sparse one it has only what is no hole."""
+    """Record where a file's content is in the archive. A sparse file has only its data extents there."""
     start = entry.offset_data
     stretches = cast("Sequence[tuple[int, int]] | None", entry.sparse)
     for offset, size in stretches or ((0, entry.size),):
@@ -267,7 +270,7 @@ def _record(entry: tarfile.TarInfo, path: tuple[str, ...], recorder: Recorder) -
 
 
 def _dress(entry: tarfile.TarInfo, descriptor: int) -> None:
-    """Give a file its owner, mode and attributes, in this order: each would undo something of the next."""
+    """Set a file's owner, mode and extended attributes, in this order: each would undo part of the next."""
     os.fchown(descriptor, entry.uid, entry.gid)
     os.fchmod(descriptor, entry.mode & 0o7777)
     _set_attributes(entry, descriptor)
@@ -276,7 +279,7 @@ def _dress(entry: tarfile.TarInfo, descriptor: int) -> None:
 def _set_attributes(entry: tarfile.TarInfo, file: int | str) -> None:
     for key, value in entry.pax_headers.items():
         attribute = key.removeprefix(_PAX_XATTR)
-        # An image must not speak to the overlay driver but through whiteouts.
+        # An image must not control the overlay driver other than through whiteouts.
         if attribute == key or attribute.startswith("trusted.overlay."):
             continue
         try:
@@ -289,11 +292,11 @@ def _set_attributes(entry: tarfile.TarInfo, file: int | str) -> None:
 
 
 def _nanoseconds(entry: tarfile.TarInfo) -> int:
-    """Return when an entry's file was changed. A float, as which tarfile has it, holds no nanoseconds of our days."""
+    """Return an entry's modification time. tarfile's float is too coarse for nanoseconds at current dates."""
     try:
         return int(Decimal(entry.pax_headers.get("mtime", entry.mtime)) * 10**9)
     except ArithmeticError as error:
-        raise BadLayer(f"{entry.name} was changed at no moment") from error
+        raise BadLayer(f"{entry.name} has an invalid modification time") from error
 
 
 def _times(entry: tarfile.TarInfo) -> tuple[int, int]:

@@ -1,4 +1,4 @@
-"""What an image's documents say that others ask for all the time (pure)."""
+"""Frequently used metadata of an image, derived from its manifest and config. Pure."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass
@@ -15,15 +15,16 @@ log = get_logger(__name__)
 
 @dataclass(frozen=True)
 class Facts:
-    """They never change, and are a few thousand on a node that nobody clears up: so they are read once, and what the
-    disk damages afterwards is in nobody's way."""
+    """Immutable metadata of an image. A node that is never pruned has a few thousand, so it is read once and cached;
+    later disk corruption then does not affect it.
+    """
 
     listed: pb.Image
-    """Without the names it has by now."""
+    """Without the image's current names."""
     chains: tuple[str, ...]
     diff_ids: tuple[str, ...]
     blobs: tuple[str, ...]
-    """The digests of its layers' archives as they came."""
+    """Digests of the layer archives as they were received."""
     labels: Mapping[str, str]
     exposed_ports: tuple[str, ...]
 
@@ -80,5 +81,5 @@ def _healthcheck(config: Mapping[str, Any]) -> types_pb2.HealthConfig | None:
             start_interval_seconds=(found.get("StartInterval") or 0) / 1e9,
         )
     except (TypeError, ValueError):
-        log.warning("an image has a health check that cannot be read: it has none", healthcheck=str(found)[:200])
+        log.warning("ignoring an image's malformed health check", healthcheck=str(found)[:200])
         return None

@@ -1,7 +1,7 @@
-"""Layers that are needed though no image has them: by builds under way, and by the steps that the cache remembers.
+"""Holds that protect layers without an image from garbage collection: those of running builds and of the build cache.
 
-The steps are files, so that they count in a daemon that has not built anything yet. They are not synced: one that is
-torn, or whose layers are gone, is only a step that has to be done again.
+Cached steps are files, so that they also count in a daemon that has not built anything yet. They are not synced: a torn
+file, or one whose layers are gone, only means that the step runs again.
 """
 
 import os
@@ -18,7 +18,7 @@ Stack = tuple[str, ...]
 
 
 class Held(msgspec.Struct, frozen=True):
-    """What a step has made: the last of these layers."""
+    """A cached build step. Its result is the last layer of `stack`."""
 
     stack: Stack
     description: str
@@ -29,7 +29,7 @@ class Holds:
     def __init__(self, directory: Path) -> None:
         self._directory = directory
         self.passing: dict[object, set[Stack]] = {}
-        """By who holds them for now."""
+        """Stacks held by running operations, keyed by holder."""
 
     def use(self, key: str) -> Held | None:
         """Return a step, and note that it was used."""
@@ -57,7 +57,7 @@ class Holds:
         (self._directory / key).unlink(missing_ok=True)
 
     def all(self) -> Iterator[tuple[str, Held | None, float]]:
-        """Yield every step by its key, None if it is torn, with when it was used last. Blocks."""
+        """Yield each step's key, its record (None if torn) and the time of its last use. Blocks."""
         for path in self._directory.glob("*"):
             with suppress(FileNotFoundError):
                 yield path.name, self._read(path.name), path.stat().st_mtime

@@ -1,6 +1,6 @@
-"""Make, change and remove what has one name in an opened directory. Links are never followed.
+"""File operations on a single name in an open directory, never following symlinks.
 
-Which directory that is, `beneath.py` finds out; the marks by which overlayfs hides files of lower layers are made here.
+`safe_paths.py` resolves the directory. Overlayfs whiteouts and opaque directories are handled here.
 """
 
 import os
@@ -10,9 +10,9 @@ from contextlib import contextmanager
 
 
 def make_directory(parent: int, name: str) -> None:
-    """Make a directory of mode 0755 in place of nothing, of a whiteout, or of itself.
+    """Create a directory with mode 0755, replacing a whiteout and accepting an existing directory.
 
-    One that follows a whiteout in its own layer is opaque: only what lies below in other layers was meant to vanish.
+    A directory that replaces a whiteout of its own layer is opaque: the whiteout was meant to hide the lower layers.
     """
     hides = is_whiteout(parent, name)
     if hides:
@@ -30,7 +30,9 @@ def make_directory(parent: int, name: str) -> None:
 
 
 def change_mode(parent: int, name: str, mode: int) -> None:
-    """Change a file's mode, never that of what a link names: where a container runs, it may put one there any time."""
+    """Change a file's mode, never that of a symlink's target: a running container may put a symlink there
+    at any time.
+    """
     descriptor = os.open(name, os.O_PATH | os.O_NOFOLLOW | os.O_CLOEXEC, dir_fd=parent)
     try:
         os.chmod(f"/proc/self/fd/{descriptor}", mode)
@@ -40,7 +42,7 @@ def change_mode(parent: int, name: str, mode: int) -> None:
 
 @contextmanager
 def opened_directory(parent: int, name: str) -> Iterator[int]:
-    """Yield a readable descriptor of a directory, never of what a link names."""
+    """Yield a readable descriptor of a directory, without following a symlink."""
     flags = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC
     descriptor = os.open(name, flags, dir_fd=parent)
     try:
@@ -65,7 +67,7 @@ def exists(parent: int, name: str) -> bool:
 
 
 def is_whiteout(parent: int, name: str) -> bool:
-    """Whether overlayfs takes the file for the mark that lower layers' file of this name is gone."""
+    """Return whether the file is an overlayfs whiteout."""
     try:
         found = os.stat(name, dir_fd=parent, follow_symlinks=False)
     except FileNotFoundError:
@@ -79,7 +81,7 @@ def set_opaque(directory: int) -> None:
 
 
 def clear(parent: int, name: str) -> bool:
-    """Remove whatever has a name, so that an entry replaces it and does not follow it. Return whether it was there."""
+    """Remove whatever has this name, so that an entry replaces it rather than follows it. Return whether it existed."""
     try:
         os.unlink(name, dir_fd=parent)
     except FileNotFoundError:

@@ -1,7 +1,7 @@
-"""Give directories that a layer does not describe the owner, mode, time and attributes that they have in layers below.
+"""Give a layer's implicit directories the owner, mode, time and attributes that they have in lower layers.
 
-Overlayfs shows a directory as its topmost layer has it. An archive with `tmp/foo` and no entry for `tmp` says nothing
-of `tmp`: the directory that was made for the file to be in must not change how everybody sees it.
+Overlayfs shows a directory as its topmost layer has it. An archive with `tmp/foo` and no entry for `tmp` does not
+change `tmp`, so the directory created to hold the file must not change its metadata either.
 """
 
 import errno
@@ -29,7 +29,7 @@ class _Looks(NamedTuple):
 
 
 def inherit(layer: int, implied: Collection[Path], below: Sequence[str]) -> bool:
-    """Dress a layer's `implied` directories as the layers `below`, the lowest first, have them.
+    """Copy the metadata of a layer's `implied` directories from the layers `below`, given lowest first.
 
     Return whether anything but times was changed. Raises OSError.
     """
@@ -74,7 +74,7 @@ def _dress(layer: int, path: Path, stack: "_Stack") -> bool:
 
 
 class _Stack:
-    """Which layers below show a directory through those above them."""
+    """Finds the lower layers in which a directory is visible through the layers above them."""
 
     def __init__(self, layer: int, layers: Sequence[int]) -> None:
         """`layers` are those below `layer`, the uppermost first."""

@@ -1,4 +1,6 @@
-"""Unpacked layers: each stack of layers once, under its chain id, made aside and renamed when it is whole and right."""
+"""Store of unpacked layers, keyed by chain id. A layer is staged in a temporary directory and renamed once it is
+verified.
+"""
 
 import bz2
 import errno
@@ -34,7 +36,7 @@ class LayerStore:
         self._directory = directory
         directory.mkdir(parents=True, exist_ok=True, mode=0o700)
         self.recipes = RecipeStore(directory.with_name("recipes"))
-        # What a killed pull or removal left.
+        # Left by interrupted pulls and removals.
         for path in directory.glob(".new-*"):
             erase_half(path)
 
@@ -45,7 +47,7 @@ class LayerStore:
         return self.path(chain_id).is_dir()
 
     def begin(self) -> "HalfLayer":
-        """Return a layer that is to be unpacked: `extract`, then `settle`, and `erase` whatever happens."""
+        """Return a new staged layer. Call `extract`, then `commit`, and always `erase`."""
         return HalfLayer(self, self._directory / f".new-{os.urandom(8).hex()}")
 
     def unpack(self, blob: Path, diff_id: str, chain_id: str, below: Sequence[str] = ()) -> None:
@@ -63,7 +65,7 @@ class LayerStore:
             half.erase()
 
     def size(self, chain_id: str, diff_id: str) -> int:
-        """Return how much is in a layer's files. Blocks: without a recipe all of them are looked at."""
+        """Return the total size of a layer's files. Blocks: without a recipe it stats every file."""
         if self.recipes.has(diff_id):
             return self.recipes.sizes(diff_id)[1]
         return sum(
@@ -75,8 +77,8 @@ class LayerStore:
     def archive(self, chain_id: str, diff_id: str) -> Iterator[bytes]:
         """Yield the archive that a layer was unpacked from. Blocks: call it in a thread.
 
-        Raises NotFound when a version that wrote no recipes has unpacked it; WrongDigest, at the latest at its
-        end, when the disk has damaged something.
+        Raises NotFound if it was unpacked by a version that wrote no recipes. Raises WrongDigest, at the latest after
+        the last chunk, if data on disk is corrupt.
         """
         digest = hashlib.sha256()
         for piece in self.recipes.archive(diff_id, self.path(chain_id)):
@@ -89,7 +91,7 @@ class LayerStore:
         """Delete a layer. Blocks: call it in a thread."""
         aside = self._directory / f".new-{os.urandom(8).hex()}"
         try:
-            # Half a layer must not keep the name of a whole one: we may be killed while its files go.
+            # Rename first: if the daemon is killed while deleting, a partial layer must not keep a valid name.
             self.path(chain_id).rename(aside)
         except FileNotFoundError:
             return
@@ -101,9 +103,9 @@ class LayerStore:
 
 
 class HalfLayer:
-    """A layer on its way. Its methods block: call them in threads.
+    """A layer in a temporary directory. Its methods block: call them in threads.
 
-    Layers of a stack are extracted side by side, and settled one after the other: see `inherit.py`.
+    The layers of a stack are extracted concurrently and committed in order: see `inherit.py`.
     """
 
     def __init__(self, store: LayerStore, aside: Path) -> None:
@@ -114,12 +116,14 @@ class HalfLayer:
 
     @property
     def directory(self) -> Path:
-        """Where its files are to be; it is not there yet."""
+        """The directory for its files, which does not exist yet."""
         return self._aside
 
     def pack(self, pieces: Callable[[int], Iterable[tuple[bytes, str, int]]]) -> str:
-        """In the place of `extract`, when its files are in `directory`: `pieces` yields their archive, as
-        `packing.packed` does. Return its diff id; `sync` is to follow. Raises OSError."""
+        """Use instead of `extract` when the files are already in `directory`, and return the diff id.
+
+        `chunks` yields their archive, as `pack_layer.packed` does. Call `sync` afterwards. Raises OSError.
+        """
         digest, at = hashlib.sha256(), 0
         with _opened(self._aside) as descriptor, self._recipe.open("wb") as out:
             recorder = Recorder(out)
@@ -138,8 +142,11 @@ class HalfLayer:
             syncfs(descriptor)
 
     def extract(self, blob: Path, diff_id: str, *, checks_first: bool = False) -> None:
-        """`checks_first`: no digest vouches for the archive as it is, and a few kB may unpack to a disk full: nothing
-        is written before all of it is hashed. Raises BadLayer, WrongDigest, ResourceExhausted."""
+        """Extract an archive. Raises BadLayer, WrongDigest, ResourceExhausted.
+
+        Use `checks_first` when no digest covers the compressed archive: a few kB could unpack to a full disk, so
+        nothing is written until all of it has been hashed.
+        """
         try:
             if checks_first:
                 _check(diff_id_of(blob), diff_id)
@@ -152,16 +159,16 @@ class HalfLayer:
                 if recorder.is_spoiled:
                     with blob.open("rb") as file, decompressed(file) as source, self._recipe.open("wb") as out:
                         record_anew(source, descriptor, out)
-                # A layer with its name counts as whole, also after a power failure.
+                # A layer under its final name is assumed complete, also after a power failure.
                 syncfs(descriptor)
         except OSError as error:
             raise disk_error(error, "a layer", self._aside.parent) from error
 
     def settle(self, diff_id: str, chain_id: str, below: Sequence[str]) -> None:
-        """Give the layer its name, once those `below`, the lowest first, have theirs. Raises ResourceExhausted.
+        """Rename the layer into place. The layers `below`, lowest first, must be committed. Raises ResourceExhausted.
 
-        One that is there already, from a version that wrote no recipes, is given what it lacks: its recipe, and what
-        layers below say of its directories.
+        If the layer already exists, from a version that wrote no recipes, it gets what it lacks: its recipe, and the
+        directory metadata inherited from lower layers.
         """
         is_there = self._store.has(chain_id)
         try:
@@ -175,8 +182,9 @@ class HalfLayer:
             raise disk_error(error, "a layer", self._aside.parent) from error
 
     def settle_twin(self, chains: Sequence[str]) -> None:
-        """Give the last of these names to `directory`, which has the files of a layer that is here with its recipe, and
-        describes all its directories but the root. Raises OSError."""
+        """Commit `directory` under the last of `chains`. It holds the files of a stored layer that has a recipe and an
+        entry for every directory but the root. Raises OSError.
+        """
         with _opened(self._aside) as descriptor:
             inherit(descriptor, [()], [str(self._store.path(each)) for each in chains[:-1]])
             syncfs(descriptor)
@@ -186,12 +194,12 @@ class HalfLayer:
         try:
             self._aside.rename(self._store.path(chain_id))
         except OSError as error:
-            # An archive that is loaded beside a pull may have been first.
+            # A load that runs concurrently with a pull may have stored it first.
             if error.errno not in (errno.EEXIST, errno.ENOTEMPTY):
                 raise
 
     def erase(self) -> None:
-        """Remove what has not become a layer."""
+        """Remove whatever was not committed."""
         self._recipe.unlink(missing_ok=True)
         erase_half(self._aside)
 
@@ -206,7 +214,7 @@ def _opened(directory: Path) -> Iterator[int]:
 
 
 def erase_half(half: Path) -> None:
-    """Remove half of something, if it is there. What cannot be removed now the next daemon tries again."""
+    """Remove a temporary directory if it exists. On failure, the next daemon tries again."""
     with suppress(OSError):
         remove_tree(str(half))
 
@@ -244,9 +252,9 @@ def _extract(file: IO[bytes], directory: int, recorder: Recorder, diff_id: str) 
 
 @contextmanager
 def decompressed(file: IO[bytes]) -> Iterator[IO[bytes]]:
-    """Yield what is inside a file, or the file itself when it is not compressed.
+    """Yield a file's decompressed content, or the file itself if it is not compressed.
 
-    Registries have gzip and zstd; people compress what they saved with bzip2 and xz, too. Raises BadLayer.
+    Registries use gzip and zstd; users also compress saved images with bzip2 and xz. Raises BadLayer.
     """
     head = file.read(max(map(len, (_GZIP, _ZSTD, _BZIP2, _XZ))))
     file.seek(0)
@@ -268,7 +276,7 @@ def decompressed(file: IO[bytes]) -> Iterator[IO[bytes]]:
     except OSError as error:
         if error.errno is not None:
             raise
-        # So does bzip2 say that its data is none.
+        # bzip2 reports invalid data as an OSError without an errno.
         raise BadLayer(f"the archive's compression is broken: {error}") from error
 
 

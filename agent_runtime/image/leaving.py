@@ -1,7 +1,7 @@
-"""Which images leave a node whose disk is too full, and why the others stay (pure). `clearing.py` carries it out.
+"""Image garbage collection policy: which images to remove from a full disk, and why the others stay. Pure.
 
-Nothing leaves that could not be had again: either the cluster has brought it for a task, or its registry says, just
-before, that it has this very image.
+Only images that can be fetched again are removed: either the cluster delivered the image for a task, or its registry
+confirms just beforehand that it has this exact image. `collector.py` carries out the decisions.
 """
 
 from collections import Counter
@@ -10,14 +10,16 @@ from collections.abc import Mapping, Sequence
 from msgspec import Struct
 
 UNUSED_SECONDS = 3600.0
-"""What was pulled or run a moment ago is about to be needed, as by the next step of a script."""
+"""An image pulled or run this recently is likely to be needed again, for example by the next step of a script."""
 SLACK_PERCENT = 5
-"""So far below the mark room is made, lest every pull push another image out."""
+"""Space is freed to this far below the mark, so that not every pull evicts another image."""
 
 
 class Candidate(Struct, frozen=True):
-    """An image. `needed_by`: "a container", say. `sources`: REPOSITORY@DIGEST by which registries have had it.
-    `is_copy`: it came for a task, and nobody has named it here. `refusal`: why its registry did not vouch for it."""
+    """An image considered for removal. `needed_by` is, for example, "a container". `sources` are its REPOSITORY@DIGEST
+    names in registries. `is_copy`: it was fetched for a task and never tagged here. `refusal`: why its registry did not
+    confirm it.
+    """
 
     id: str
     chains: tuple[str, ...]
@@ -30,25 +32,25 @@ class Candidate(Struct, frozen=True):
 
 
 class Fullness(Struct, frozen=True):
-    """Of a file system, as `df` counts: what is kept back for root is neither used nor free."""
+    """Usage of a file system, as `df` counts it: blocks reserved for root are neither used nor free."""
 
     used_bytes: int
     free_bytes: int
 
     def above(self, percent: int) -> int:
-        """Return how many bytes are used beyond a share of the whole."""
+        """Return by how many bytes usage exceeds `percent` of the total."""
         return max(0, self.used_bytes - (self.used_bytes + self.free_bytes) * percent // 100)
 
 
 class Turn(Struct, frozen=True):
-    """`frees`: the bytes that go with it, once those before it have gone."""
+    """`frees` is the number of bytes freed by removing the image, once those before it are removed."""
 
     image: Candidate
     frees: int
 
 
 def why_it_stays(image: Candidate, *, now: float) -> str:
-    """Return the reason, "" if it may leave."""
+    """Return why an image must stay, or "" if it may be removed."""
     if image.needed_by:
         return f"needed by {image.needed_by}"
     if not image.is_copy:
@@ -62,9 +64,9 @@ def why_it_stays(image: Candidate, *, now: float) -> str:
 
 
 def in_turn(images: Sequence[Candidate], layer_bytes: Mapping[str, int], *, now: float) -> list[Turn]:
-    """Return the images that may leave, the longest unused first.
+    """Return the removable images, least recently used first.
 
-    One whose layers are all those of images that stay is not among them: its going would make no room.
+    An image whose layers all belong to images that stay is left out, since removing it would free nothing.
     """
     may_go, held = [], set[str]()
     for image in images:
@@ -82,12 +84,12 @@ def in_turn(images: Sequence[Candidate], layer_bytes: Mapping[str, int], *, now:
 
 
 def bytes_to_free(disk: Fullness, mark_percent: int) -> int:
-    """Return how much has to go; a mark of 0 is none."""
+    """Return how many bytes must be freed. A mark of 0 disables collection."""
     return disk.above(max(0, mark_percent - SLACK_PERCENT)) if mark_percent and disk.above(mark_percent) else 0
 
 
 def leaving(turns: Sequence[Turn], wanted_bytes: int) -> list[Turn]:
-    """Return the first of them that together make so much room, or all."""
+    """Return the shortest prefix that frees `wanted_bytes`, or all evictions if they do not suffice."""
     going = []
     for turn in turns:
         if wanted_bytes <= 0:

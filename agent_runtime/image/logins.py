@@ -1,4 +1,4 @@
-"""The node's logins at registries: a file in the form of Docker's `config.json`, which may be one that Docker wrote."""
+"""The node's registry logins: a file in the format of Docker's `config.json`, which Docker itself may have written."""
 
 import base64
 from pathlib import Path
@@ -15,14 +15,14 @@ from pyswarm.proto.v1 import runtime_pb2 as pb
 log = get_logger(__name__)
 
 _TOKEN_NAME = "<token>"
-"""By this user name a helper says that what it gives is an identity token."""
+"""The user name with which a helper marks its secret as an identity token."""
 
 
 class Login(msgspec.Struct, frozen=True):
-    """What a registry is shown; nothing for one that lets everybody in.
+    """Credentials for a registry; empty for anonymous access.
 
-    `password` is `user:password` in base64, as HTTP wants it. An identity token is shown where tokens for images are
-    given out, in the place of a password; a `registry_token` is shown to the registry itself.
+    `password` is `user:password` in base64, as in HTTP Basic authentication. An identity token is sent to the token
+    server instead of a password; a `registry_token` is sent to the registry itself.
     """
 
     password: str = ""
@@ -30,7 +30,7 @@ class Login(msgspec.Struct, frozen=True):
     registry_token: str = ""
 
     def __repr__(self) -> str:
-        return "<Login>"  # what it holds is for no log
+        return "<Login>"  # credentials must never be logged
 
 
 NOBODY = Login()
@@ -51,7 +51,7 @@ class _Logins(msgspec.Struct, frozen=True, rename="camel"):
 
 
 def callers_login(given: pb.RegistryLogin | None) -> Login:
-    """Return the login that a caller has brought; NOBODY without one. Raises InvalidArgument."""
+    """Return the login that a caller supplied, or ANONYMOUS. Raises InvalidArgument."""
     if given is None:
         return NOBODY
     if not all(text.isascii() and text.isprintable() for text in (given.password, given.registry_token)):
@@ -62,7 +62,7 @@ def callers_login(given: pb.RegistryLogin | None) -> Login:
 async def login_at(registry: str, file: Path | None) -> Login:
     """Return the login for a registry, from the file or from the credential helper that it names.
 
-    Read anew each time, so that a login counts from the next pull on. Raises FailedPrecondition.
+    The file is read on every call, so that a new login applies to the next pull. Raises FailedPrecondition.
     """
     if file is None:
         return NOBODY
@@ -87,8 +87,10 @@ async def login_at(registry: str, file: Path | None) -> Login:
     except NotFound as error:
         if helper:
             raise
-        # Docker on a desktop writes the name of a store that no server has.
-        log.warning("logins are kept where they cannot be read", registry=registry, reason=error.message)
+        # Docker Desktop writes the name of a credential store that does not exist on servers.
+        log.warning(
+            "credential store is unavailable; continuing without a login", registry=registry, reason=error.message
+        )
         return NOBODY
     if not secret:
         return NOBODY
@@ -102,7 +104,7 @@ def _kept(auths: dict[str, _Kept], key: str) -> Login:
 
 
 def _host(name: str) -> str:
-    """Return the registry that a key means: old clients wrote its whole address."""
+    """Return the registry host of a key. Old clients wrote the whole URL."""
     return name.partition("://")[2].partition("/")[0] if "://" in name else name.partition("/")[0]
 
 

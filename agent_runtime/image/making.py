@@ -1,7 +1,7 @@
-"""What those who make images need of the store: layers that stay meanwhile, and a name for the result.
+"""The store's interface for creating images: protect layers from garbage collection meanwhile, then name the result.
 
-An image is there once its name is written down, after its layers and documents: killed before that, its maker leaves
-only what the next collection takes.
+An image exists once its name is written, after its layers and documents. If its creator is killed before that, the next
+garbage collection removes what it left.
 """
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping, Sequence
@@ -22,22 +22,22 @@ from pyswarm.proto.codec.image_reference import parse_reference
 from pyswarm.proto.errors import InvalidReference
 
 Hold = Callable[[Stack], Awaitable[bool]]
-"""Keeps layers from being collected, also those that are still to come; returns whether all are here."""
+"""Protects layers from garbage collection, including ones not yet created. Returns whether all are present."""
 
 
 def image_name(text: str) -> str:
-    """Return the whole name that an image is to get. Raises InvalidReference."""
+    """Return the fully qualified name for a new image. Raises InvalidReference."""
     wanted = parse_reference(text)
     if wanted.digest:
         raise InvalidReference(
-            f"{text} has a digest, which nobody can choose", remedy="Give a repository and a tag: NAME:TAG."
+            f"{text} has a digest, which cannot be chosen", remedy="Give a repository and a tag: NAME:TAG."
         )
     return str(wanted)
 
 
 @dataclass(frozen=True)
 class Making:
-    """`uncollected` waits for a collection under way, and lets none begin; `collect` has one made."""
+    """`gc_paused` waits for a running garbage collection and blocks new ones; `collect` runs one."""
 
     content: ContentStore
     layers: LayerStore
@@ -63,12 +63,14 @@ class Making:
             del self.holds.passing[hold]
 
     def directories(self, stack: Stack) -> list[str]:
-        """Return where layers are unpacked, the lowest first; for none an empty directory."""
+        """Return the directories of unpacked layers, lowest first, or one empty directory for an empty stack."""
         return [str(self.layers.path(chain)) for chain in chain_ids(stack)] or [str(self.known.nothing)]
 
     @contextmanager
     def lending(self, name: str, stack: Stack) -> Iterator[None]:
-        """Let containers be created of layers that are held, by a name, as if they were an image without a config."""
+        """Expose held layers under a name, as an image without a config, so that containers can be created
+        from them.
+        """
         layers = tuple(map(self.layers.path, chain_ids(stack))) or (self.known.nothing,)
         self.lent[name] = LocalImage(name, name, (), {"config": {}}, layers)
         try:
@@ -77,12 +79,12 @@ class Making:
             del self.lent[name]
 
     def blobs_of(self, image: LocalImage) -> dict[str, Descriptor]:
-        """Return what an image's layers are in registries, by diff id: a push of what stands on it may skip them."""
+        """Return the registry blobs of an image's layers, by diff id. A push of an image based on it may skip them."""
         manifest = read_manifest(self.known.manifest_of(image.digest), image.digest)
         return dict(zip(image.config["rootfs"]["diff_ids"], manifest.layers, strict=True))
 
     async def add(self, config: Mapping[str, Any], names: Sequence[str], blobs: Mapping[str, Descriptor]) -> LocalImage:
-        """Make an image of layers that are held. `names` are from `image_name`. Raises ResourceExhausted."""
+        """Create an image from held layers. `names` come from `image_name`. Raises ResourceExhausted."""
         data = msgspec.json.encode(config, order="sorted")
 
         def keep(document: bytes, digest: str) -> str:

@@ -24,11 +24,13 @@ _MALFORMED = (KeyError, TypeError, ValueError, AttributeError)
 _DIGEST = re.compile(r"sha256:[0-9a-f]{64}")
 _ARCHITECTURES = {"x86_64": "amd64", "aarch64": "arm64", "armv7l": "arm"}
 _VARIANTS = {"amd64": ("", "v1", "v2", "v3", "v4"), "arm64": ("", "v8"), "arm": ("v7", "", "v6", "v5")}
-"""The best first: what every machine of an architecture can run, and on 32-bit ARM what uses more of this one."""
+"""In order of preference: what every machine of the architecture can run, and on 32-bit ARM the newest
+variant first.
+"""
 
 
 class Descriptor(Struct, frozen=True):
-    """A blob by what it must hash to. `size` is -1 when it was not said."""
+    """An OCI content descriptor. `size` is -1 if it was not given."""
 
     digest: str
     size: int = -1
@@ -68,7 +70,7 @@ def read_json(data: bytes, what: str) -> dict[str, Any]:
 
 
 def this_architecture() -> str:
-    """Return this machine's architecture in OCI's words."""
+    """Return this machine's architecture as OCI names it."""
     return _ARCHITECTURES.get(platform.machine(), platform.machine())
 
 

@@ -1,7 +1,7 @@
-"""Look up the addresses of registries, each name in a thread of its own.
+"""DNS resolver for registries, with a separate thread for each name.
 
-The event loop's own look-ups share two threads on a whole node: a few images on a registry whose name server does not
-answer would keep every other pull from the first step.
+The event loop's own lookups share two threads for the whole node, so a few images on a registry whose DNS server does
+not answer would block every other pull.
 """
 
 import asyncio
@@ -12,14 +12,14 @@ from threading import Thread
 from aiohttp.abc import AbstractResolver, ResolveResult
 
 PATIENCE_SECONDS = 12.0
-"""The C library asks each name server again after 5 s: one lost packet is no reason to give up."""
+"""The C library retries each DNS server after 5 s, so one lost packet must not cause a timeout."""
 AT_ONCE = 64
 
 _Addresses = list[tuple[int, str]]
 
 
 class Names(AbstractResolver):
-    """One per daemon. Those who ask for the same name at the same time share one look-up."""
+    """One per daemon. Concurrent callers for the same name share one lookup."""
 
     def __init__(self) -> None:
         self._asked: dict[str, asyncio.Future[_Addresses]] = {}
@@ -31,7 +31,7 @@ class Names(AbstractResolver):
         answer = self._asked.get(host)
         if answer is None:
             if len(self._asked) >= AT_ONCE:
-                raise socket.gaierror(socket.EAI_AGAIN, f"the name servers leave {AT_ONCE} names unanswered")
+                raise socket.gaierror(socket.EAI_AGAIN, f"too many pending DNS lookups ({AT_ONCE})")
             answer = self._asked[host] = asyncio.get_running_loop().create_future()
             Thread(target=_look_up, args=(host, answer), name="registry-name", daemon=True).start()
             answer.add_done_callback(lambda _: self._asked.pop(host))
@@ -39,7 +39,7 @@ class Names(AbstractResolver):
             async with asyncio.timeout(PATIENCE_SECONDS):
                 found = await asyncio.shield(answer)
         except TimeoutError as error:
-            raise socket.gaierror(socket.EAI_AGAIN, f"no name server tells the address of {host}") from error
+            raise socket.gaierror(socket.EAI_AGAIN, f"DNS lookup of {host} timed out") from error
         return [
             ResolveResult(
                 hostname=host,
@@ -62,7 +62,7 @@ def _look_up(host: str, answer: asyncio.Future[_Addresses]) -> None:
     failure: OSError | None = None
     try:
         for kind, _, _, _, address in socket.getaddrinfo(host, None, type=socket.SOCK_STREAM):
-            # An address of one link is of use only with the name of the interface.
+            # A link-local address is only usable with its interface name.
             found.append(
                 (kind, socket.getnameinfo(address, _NUMBERS)[0] if kind == socket.AF_INET6 else str(address[0]))
             )
@@ -73,7 +73,7 @@ def _look_up(host: str, answer: asyncio.Future[_Addresses]) -> None:
     def tell() -> None:
         if failure is not None:
             answer.set_exception(failure)
-            answer.exception()  # those who asked may have gone
+            answer.exception()  # mark it as retrieved: the callers may have gone
         else:
             answer.set_result(found)
 

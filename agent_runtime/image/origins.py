@@ -1,7 +1,8 @@
-"""Where images came from, and when they were last given a name: a small file beside the list of images.
+"""Where images came from and when they were last tagged, stored in a small file beside the image list.
 
-Nothing depends on it but what people are told, names like `x@sha256:…`, which a pull brings back, and which images may
-leave by themselves: fewer without it. So it is not synced, and one that cannot be read or written costs only that.
+Only three things depend on it: what is shown to users; names like `x@sha256:…`, which a pull restores; and which images
+garbage collection may remove (fewer without it). So the file is not synced, and a failure to read or write it is not
+fatal.
 """
 
 from collections.abc import Collection, Iterable
@@ -22,7 +23,7 @@ class Origin(msgspec.Struct, frozen=True, omit_defaults=True):
     tagged_at: float = 0.0
     used_at: float = 0.0
     is_copy: bool = False
-    """It came for a task, and nobody has pulled, loaded, built or named it here since."""
+    """The image was fetched for a task, and has not been pulled, loaded, built or tagged here since."""
 
     @property
     def indexes(self) -> set[str]:
@@ -32,7 +33,7 @@ class Origin(msgspec.Struct, frozen=True, omit_defaults=True):
 
 _UNKNOWN = Origin()
 _USE_SECONDS = 3600.0
-"""So exactly it is written down when an image was used."""
+"""Granularity with which an image's last use is recorded."""
 
 
 class Origins:
@@ -45,7 +46,7 @@ class Origins:
         except FileNotFoundError:
             stored = {}
         except (OSError, msgspec.DecodeError) as error:
-            log.warning("where images came from is forgotten", file=str(file), error=error)
+            log.warning("failed to read image origins; starting without them", file=str(file), error=error)
             stored = {}
         self._known = {image: origin for image, origin in stored.items() if image in images}
 
@@ -94,4 +95,4 @@ class Origins:
             aside.write_bytes(msgspec.json.encode(self._known))
             aside.rename(self._file)
         except OSError as error:
-            log.warning("where images came from is not written down", error=error)
+            log.warning("failed to write image origins", error=error)

@@ -1,4 +1,4 @@
-"""Put images together again for an archive: what is in it, `saving.py` says."""
+"""`image save`: stream images as an archive, reassembling their layers. `layout.py` defines the archive's contents."""
 
 from collections.abc import Generator, Iterable, Iterator, Sequence
 
@@ -12,7 +12,7 @@ _PIECE_BYTES = 1 << 20
 
 
 def saved(known: Catalogue, layers: LayerStore, wanted: Sequence[str]) -> Iterator[bytes]:
-    """Yield an archive of images, in pieces of any size. Blocks. Raises NotFound, WrongDigest."""
+    """Yield an archive of images, in chunks of any size. Blocks. Raises NotFound, WrongDigest."""
     names: dict[str, list[str]] = {}
     for each in wanted:
         for digest, name in _images_of(known, each):
@@ -36,7 +36,7 @@ def saved(known: Catalogue, layers: LayerStore, wanted: Sequence[str]) -> Iterat
 
 
 def _images_of(known: Catalogue, wanted: str) -> Iterator[tuple[str, str]]:
-    """Yield (manifest digest, name to save it by): of a repository without a tag there may be several."""
+    """Yield pairs of manifest digest and name to save it under. A repository without a tag may match several images."""
     try:
         reference = parse_reference(wanted)
         is_repository = not reference.digest and not wanted.endswith(f":{reference.tag}")
@@ -48,12 +48,12 @@ def _images_of(known: Catalogue, wanted: str) -> Iterator[tuple[str, str]]:
         return
     digest, named = known.find(known.pinned(wanted) or wanted)
     name, at, _ = named.partition("@")
-    # What was pulled by its digest alone has no tag to be saved with.
+    # An image pulled by digest alone has no tag to be saved with.
     yield digest, name if not at or ":" in name.rpartition("/")[2] else ""
 
 
 def gathered(parts: Iterable[bytes]) -> Generator[bytes]:
-    """Yield the same bytes in pieces of a megabyte and more."""
+    """Yield the same bytes in chunks of at least a megabyte, except for the last."""
     waiting = bytearray()
     for part in parts:
         waiting += part

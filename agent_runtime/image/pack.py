@@ -1,7 +1,7 @@
-"""Read files into a tar, a piece at a time: the counterpart of `extract.py` for what may change meanwhile.
+"""Stream files that may change concurrently as a tar archive: the counterpart of `extract.py`.
 
-Each file is opened once, without following it, and everything that is told of it is told of what was opened. Nothing
-but regular files is ever read: a FIFO would keep us waiting.
+Each file is opened once, without following symlinks, and all its metadata comes from that descriptor. Only regular
+files are ever read: a FIFO would block.
 """
 
 import os
@@ -21,9 +21,9 @@ _KINDS = {
 
 
 def pack(item: int, name: str, *, empty: Collection[int] = ()) -> Iterator[bytes]:
-    """Yield the tar of what `item`, a descriptor of a mere path, stands for, under this name, in pieces of any size.
+    """Yield a tar archive of the O_PATH descriptor `item` under `name`, in chunks of any size.
 
-    Directories on the devices `empty` are packed without what is in them. Raises OSError, FailedPrecondition.
+    Directories on the devices in `empty` are packed without their contents. Raises OSError, FailedPrecondition.
     """
     yield from _Packer(empty).pack(item, name, 0)
     yield bytes(2 * tarfile.BLOCKSIZE)
@@ -33,14 +33,14 @@ class _Packer:
     def __init__(self, empty: Collection[int]) -> None:
         self._empty = empty
         self._seen: dict[tuple[int, int], str] = {}
-        """Names of files that have several."""
+        """The first name of each file that has several hard links."""
 
     def pack(self, item: int, name: str, depth: int) -> Iterator[bytes]:
         if depth > DEPTH_MAX:
             raise FailedPrecondition(f"directories lie more than {DEPTH_MAX} deep", remedy="Copy them in parts.")
         found = os.fstat(item)
         if stat.S_ISSOCK(found.st_mode):
-            return  # no tar has any
+            return  # tar cannot hold sockets
         entry = _entry(item, found, name)
         if stat.S_ISREG(found.st_mode) and found.st_nlink > 1:
             first = self._seen.setdefault((found.st_dev, found.st_ino), name)

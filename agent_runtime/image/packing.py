@@ -1,7 +1,7 @@
-"""Write the changes of an upper directory as a layer's tar. Blocking.
+"""Write the changes in an upper directory as a layer's tar archive. Blocking.
 
-What is written here is the identity of every layer that a node makes, so it must never change: PAX headers, owners by
-number, whole seconds, hard links to the first name.
+This output determines the diff id of every layer that a node creates, so its format must never change: PAX headers,
+numeric owners, whole seconds, hard links to the first name.
 """
 
 import os
@@ -24,7 +24,7 @@ _TYPES = {
 
 
 class Piece(NamedTuple):
-    """Some of an archive. After a header with `file`, `size` bytes of that file follow."""
+    """A chunk of an archive. A header that has `file` set is followed by `size` bytes of that file."""
 
     data: bytes
     file: str = ""
@@ -36,10 +36,10 @@ def is_kept_attribute(name: str) -> bool:
 
 
 def packed(upper: int, found: Sequence[Change], *, latest: int | None = None, tidies: bool = False) -> Iterator[Piece]:
-    """Yield the tar of what was found in a directory, with no time after `latest`.
+    """Yield the tar archive of a directory's changes, with times clamped to `latest`.
 
-    `tidies`: nobody writes there any more, and it is to become what this tar unpacks to. Raises OSError,
-    FailedPrecondition.
+    With `tidies`, the directory has no more writers and is modified to equal what the archive unpacks to. Raises
+    OSError, FailedPrecondition.
     """
     if tidies:
         _remove_nobodys(upper, found)
@@ -65,7 +65,7 @@ def _item(
     try:
         item = openat2(upper, change.path, flags, resolve=n.RESOLVE_BENEATH | n.RESOLVE_NO_SYMLINKS)
     except FileNotFoundError:
-        return  # its container runs, and has removed it meanwhile
+        return  # its running container has removed it meanwhile
     try:
         found, path = os.fstat(item), f"/proc/self/fd/{item}"
         if stat.S_ISSOCK(found.st_mode):

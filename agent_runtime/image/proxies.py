@@ -6,7 +6,7 @@ from urllib.parse import urlsplit
 
 
 def proxy_for(url: str, environment: Mapping[str, str]) -> str | None:
-    """Return the address of the proxy for a URL, None for none. This machine is always reached without."""
+    """Return the proxy for a URL, or None. Loopback addresses never use a proxy."""
     target = urlsplit(url)
     variable = f"{target.scheme}_proxy"
     proxy = environment.get(variable.upper()) or environment.get(variable) or ""
@@ -25,8 +25,9 @@ def _is_this_machine(host: str) -> bool:
 
 
 def _is_meant(host: str, port: int, exception: str) -> bool:
-    """Whether an entry of NO_PROXY is about a host: `*`, an address, a network, a domain with all that is in it, or
-    `.domain` for only what is in it; all but networks may name a port."""
+    """Return whether a NO_PROXY entry matches a host. An entry is `*`, an address, a network, a domain with its
+    subdomains, or `.domain` for subdomains only. All but networks may have a port.
+    """
     if exception in ("", "*"):
         return exception == "*"
     address = _address(host)

@@ -1,4 +1,4 @@
-"""Control.Explain: find what is meant by a name, have it explained, encode."""
+"""Control.Explain: resolve a name to a service, node or task, explain it, and encode the result."""
 
 from pyswarm.manager.api.selection import nodes_called, one_node, one_service, resolve_task
 from pyswarm.manager.explain.explanation import (
@@ -14,7 +14,7 @@ from pyswarm.proto.v1 import control_pb2 as pb
 
 
 def explain(seen: Snapshot, name: str, commits: Commits) -> Explanation:
-    """Explain the service, node or task of this name, tried in this order, and only then what has an id that begins so.
+    """Explain the service, node or task with this name, tried in that order; then try the name as an id prefix.
 
     Raises NotFound, InvalidArgument.
     """

@@ -1,4 +1,4 @@
-"""The ClusterImages service: decode, ask a pure function what to change, have it written, encode. On the leader."""
+"""The ClusterImages service: push, list, watch and remove images stored in the cluster. Runs on the leader."""
 
 from collections.abc import AsyncIterator, Callable, Iterable
 from typing import Any
@@ -37,7 +37,7 @@ class ClusterImagesServicer(layers_pb2_grpc.ClusterImagesServicer):
     async def PushClusterImage(self, request: pb.PushClusterImageRequest, context: Any) -> pb.KeptImage:
         offer, edge = request.offer, self._edge()
         if edge is None:
-            raise Unavailable("this manager does not lead at the moment", remedy="Try again.")
+            raise Unavailable("this manager is not the leader right now", remedy="Try again.")
 
         def push(seen: Snapshot) -> Plan:
             if request.only_for_all:

@@ -1,4 +1,4 @@
-"""Lists of services and nodes, for Control and for Discovery, which shows less of each."""
+"""Service and node listings, shared by Control and by Discovery, which redacts them."""
 
 import asyncio
 from collections.abc import Callable, Iterable, Sequence
@@ -18,7 +18,7 @@ from pyswarm.proto.v1 import control_pb2 as pb
 from pyswarm.proto.v1 import types_pb2
 
 Shown = Callable[[Any], Any]
-"""Returns as much of an object as the caller may know."""
+"""Returns the part of an object that the caller is allowed to see."""
 
 
 def whole(found: Any) -> Any:
@@ -30,7 +30,7 @@ async def services_answer(seen: Snapshot, request: pb.ListServicesRequest, shown
         found = in_stack(find_services(seen, request.ids), request.stack)
         return [(service, service_counts(seen, service)) for service in found]
 
-    # For one that runs on all nodes, each of them is looked at: nothing to keep the event loop waiting for.
+    # Counting a global service scans all nodes, which is too slow for the event loop.
     found = await asyncio.to_thread(counted)
     networks = networks_with(seen, (each.network_id for service, _ in found for each in service.virtual_addresses))
     return await encode_in_turns(

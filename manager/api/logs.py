@@ -1,9 +1,10 @@
-"""The log broker: brings the output of tasks from the nodes that hold it to whoever asked.
+"""The log broker: relays task output from nodes to subscribed clients.
 
-A client's subscription names tasks; the broker tells each node that holds some of them (over the node's
-`ListenSubscriptions` stream), the node publishes, the broker hands on. Lives on the leader and keeps nothing: when
-leadership is lost, streams end and clients ask again. A slow client slows the nodes that publish to it, nobody else.
-The node's stream also carries what `needs.py` asks of it: a second one for each node would double the leader's streams.
+A client's subscription names tasks. The broker notifies each node that has some of them (over the node's
+`ListenSubscriptions` stream), the node publishes, and the broker forwards the lines. It runs on the leader and persists
+nothing: when leadership is lost, streams end and clients subscribe again. A slow client applies backpressure only to
+the nodes that publish to it. The node's stream also carries the queries of `needs.py`, because a second stream per node
+would double the leader's stream count.
 """
 
 import asyncio
@@ -28,19 +29,19 @@ from pyswarm.proto.v1 import logs_pb2_grpc, needs_pb2
 log = get_logger(__name__)
 
 QUEUED_BYTES_MAX = 2 * 1024 * 1024
-"""What waits for one client before its publishers are held back."""
+"""Bytes queued for one client before its publishers are blocked."""
 
 LISTENING_SECONDS_MAX = 5.0
-"""How long a client waits for a node that is up and does not listen, as after a change of leader."""
+"""How long a client waits for a node that is up but not listening yet, for example after a leader change."""
 
 SUBSCRIPTIONS_QUEUED_MAX = 1024
-"""Instructions waiting for one node; a node that reads none of so many is dropped and must listen again."""
+"""Instructions queued for one node. A node that falls this far behind is dropped and must listen again."""
 
 
 class _Subscription:
-    """One client's wish, the nodes that still publish for it, and the lines on their way.
+    """One client's request, the nodes that still publish for it, and the queued lines.
 
-    Publishers are held back while `QUEUED_BYTES_MAX` wait; the end marker needs no room, so ending never blocks.
+    Publishers block while `QUEUED_BYTES_MAX` bytes are queued. The end marker does not count, so ending never blocks.
     """
 
     def __init__(self, subscription_id: str, options: pb.LogOptions) -> None:
@@ -48,10 +49,10 @@ class _Subscription:
         self.options = options
         self.publishing: set[str] = set()
         self.awaited: dict[str, pb.LogSubscription] = {}
-        """What nodes will be told that are up and do not listen yet."""
+        """Pending instructions for nodes that are up but not listening yet."""
         self.task_ids: set[str] = set()
         self._lines: asyncio.Queue[tuple[pb.LogMessage, int] | None] = asyncio.Queue()
-        """With the bytes of each, which take a while to be counted."""
+        """Each line with its size in bytes, which is slow to compute."""
         self._queued_bytes = 0
         self._has_room = asyncio.Event()
         self._has_room.set()
@@ -61,12 +62,12 @@ class _Subscription:
         self._failure: SwarmError | None = None
 
     async def put(self, line: pb.LogMessage) -> None:
-        """Queue what a task wrote, waiting for room. Raises NotFound once the reader is gone."""
+        """Queue a task's log line, waiting for capacity. Raises NotFound once the reader is gone."""
         while self._queued_bytes >= QUEUED_BYTES_MAX and not self._is_closed:
             self._has_room.clear()
             await self._has_room.wait()
         if self._is_closed:
-            raise NotFound("nobody reads these logs any more")
+            raise NotFound("this log subscription has no reader any more")
         if self.options.follow:
             fresh = self.told.fresh(line)
             if fresh is None:
@@ -75,7 +76,7 @@ class _Subscription:
         self._queue(line)
 
     def go_on_with(self, task_id: str) -> pb.LogOptions:
-        """Return what to ask of a task's node that has come back: all that was written meanwhile."""
+        """Return the options for a reconnected node: everything that the task has written in the meantime."""
         options = pb.LogOptions()
         options.CopyFrom(self.options)
         if since := self.told.since(task_id):
@@ -84,7 +85,7 @@ class _Subscription:
         return options
 
     def end(self, failure: SwarmError | None = None) -> None:
-        """Let the reader finish what is queued and stop; `failure` tells it why there is more than it got."""
+        """End the stream after the queued lines. `failure` is raised to the reader if the logs are incomplete."""
         if self._is_over:
             return
         self._is_over, self._failure = True, failure
@@ -96,7 +97,7 @@ class _Subscription:
         self._has_room.set()
 
     def add_note(self, note: pb.LogMessage) -> None:
-        """Queue a remark for the reader: few for each node, so they need no room."""
+        """Queue a notice for the reader. There are few per node, so they bypass the size limit."""
         self._queue(note)
 
     def _queue(self, line: pb.LogMessage) -> None:
@@ -123,13 +124,13 @@ class LogBroker:
         self._subscriptions: dict[str, _Subscription] = {}
         self._listeners: dict[str, asyncio.Queue[pb.LogSubscription | None]] = {}
         self._answering: set[str] = set()
-        """The listeners that know questions about paths: an older node would take one for a subscription."""
+        """Listeners that support path queries. An older node would mistake one for a subscription."""
         self.questions = PathQuestions(self._put_question, entropy)
 
     # -- the client's side
 
     async def subscribe(self, request: pb.SubscribeLogsRequest) -> AsyncIterator[pb.LogMessage]:
-        """Yield the lines of the wanted tasks; without `follow`, end when every node has sent what it has."""
+        """Yield the requested tasks' lines. Without `follow`, end when every node has sent what it has."""
         if not request.service_ids and not request.task_ids:
             raise InvalidArgument("no service or task given", remedy="Name a service or a task.")
         seen = self._store.view
@@ -156,10 +157,10 @@ class LogBroker:
                 self._tell(node_id, pb.LogSubscription(id=subscription.id, close=True))
 
     def _ask(self, seen: Snapshot, subscription: _Subscription, tasks: Iterable[Task]) -> None:
-        """Tell the nodes of `tasks` to publish; note those that are down, wait for those that do not listen yet.
+        """Instruct the nodes of `tasks` to publish; report those that are down, and wait for those not listening yet.
 
-        A task that was rejected never ran, so that its node has nothing of it. One that is being prepared has no
-        container yet, for which only those wait who follow.
+        A rejected task never ran, so it has no logs. A task that is being prepared has no container yet, and only a
+        subscription with `follow` waits for it.
         """
         by_node: dict[str, list[str]] = {}
         for task in tasks:
@@ -186,7 +187,7 @@ class LogBroker:
         self._end_when_complete(subscription)
 
     async def _follow(self, subscription: _Subscription, service_ids: Sequence[str]) -> None:
-        """Extend a following subscription to tasks that are assigned while it lasts and its services are there."""
+        """Add newly assigned tasks to a `follow` subscription, for as long as its services exist."""
         failure: SwarmError | None = None
         seen, commits = self._store.view_and_watch(
             (), selectors=[Selector("task", "service", id) for id in service_ids]
@@ -219,9 +220,9 @@ class LogBroker:
         return node_id in self._answering and self._tell(node_id, pb.LogSubscription(question=question))
 
     def end_all(self) -> None:
-        """Leadership was lost: end every stream, so that clients and nodes turn to the new leader.
+        """End every stream after leadership is lost, so that clients and nodes reconnect to the new leader.
 
-        Readers are told so: what they have is not all there is.
+        Readers get an error, because their logs are incomplete.
         """
         for subscription in self._subscriptions.values():
             subscription.end(Unavailable("the leader changed while logs were read", remedy="Ask for them again."))
@@ -231,10 +232,10 @@ class LogBroker:
     # -- the node's side
 
     async def listen(self, node_id: str, *, answers_paths: bool = False) -> AsyncIterator[pb.LogSubscription]:
-        """Yield what the node shall publish. A second call by the same node ends the first."""
+        """Yield the node's subscription instructions. A second call by the same node ends the first."""
         if (old := self._listeners.get(node_id)) is not None:
             self._drop(node_id, old)
-        # One place more than the bound, so that the end marker always fits.
+        # One slot more than the bound, so that the end marker always fits.
         orders: asyncio.Queue[pb.LogSubscription | None] = asyncio.Queue(SUBSCRIPTIONS_QUEUED_MAX + 1)
         self._listeners[node_id] = orders
         if answers_paths:
@@ -248,7 +249,7 @@ class LogBroker:
                 self._drop(node_id, orders)
 
     def _ask_again(self, node_id: str) -> None:
-        """A node that comes (back) publishes for those who wait for it, and who follow tasks it holds."""
+        """When a node connects, send it the subscriptions that wait for it or that follow its tasks."""
         held = {task.id for task in self._store.view.tasks_of_node(node_id)}
         for subscription in self._subscriptions.values():
             if (awaited := subscription.awaited.pop(node_id, None)) is not None:
@@ -271,12 +272,12 @@ class LogBroker:
                 self._has_published(subscription, node_id)
 
     async def publish(self, node_id: str, messages: AsyncIterator[pb.PublishLogsMessage]) -> None:
-        """Hand lines on to their subscriptions. Lines of tasks that are not the node's are refused."""
+        """Forward lines to their subscriptions. Lines of tasks that do not belong to the node are dropped."""
         async for message in messages:
             check_caller()
             subscription = self._subscriptions.get(message.subscription_id)
             if subscription is None:
-                raise NotFound("nobody reads these logs any more")
+                raise NotFound("this log subscription has no reader any more")
             for line in message.messages:
                 task = self._store.view.task(line.task_id)
                 if line.task_id not in subscription.task_ids or (task is not None and task.node_id != node_id):
@@ -311,9 +312,9 @@ def _assigned(subjects: Iterable[Object]) -> list[Task]:
 
 
 def _wanted(seen: Snapshot, service_ids: Sequence[str], task_ids: Sequence[str]) -> list[Task]:
-    """Return the tasks of the services, and those that are named. Raises NotFound when one is not, or not clearly."""
+    """Return the services' tasks plus the named tasks. Raises NotFound if a name is unknown or ambiguous."""
     tasks = [task for service_id in service_ids for task in seen.tasks_of_service(service_id)]
-    # Their logs went with the node when it was removed: that is no reason to fail for the rest of the service's life.
+    # A removed node's logs are gone. Skip its tasks, or the service's logs would be incomplete from then on.
     tasks = [task for task in tasks if not task.node_id or seen.node(task.node_id) is not None]
     for wanted in task_ids:
         found = find_tasks(seen, [wanted])
@@ -324,7 +325,7 @@ def _wanted(seen: Snapshot, service_ids: Sequence[str], task_ids: Sequence[str])
 
 
 class LogsServicer(logs_pb2_grpc.LogsServicer):
-    """What clients call."""
+    """The client-facing logs API."""
 
     def __init__(self, broker: LogBroker, consensus: Consensus) -> None:
         self._broker = broker
@@ -337,7 +338,7 @@ class LogsServicer(logs_pb2_grpc.LogsServicer):
 
 
 class LogBrokerServicer(logs_pb2_grpc.LogBrokerServicer):
-    """What agents call; the node is the one of the certificate."""
+    """The agent-facing logs API. The node is identified by its certificate."""
 
     def __init__(self, broker: LogBroker) -> None:
         self._broker = broker

@@ -1,7 +1,8 @@
-"""Ask nodes whether they have the paths that services need: few at first, and no more once one has them all.
+"""The Needs service: check whether nodes have the host paths that services need.
 
-Lives on the leader and keeps nothing. What to ask, and what the answers come to, is `manager/explain/needs.py`'s; the
-way to the nodes is the log broker's. A node that is older, not connected or slow stays unknown.
+Queries a few nodes first, and stops once one has all the paths. Runs on the leader and persists nothing.
+`manager/explain/needs.py` builds the queries and interprets the answers; the log broker's streams carry them. The
+result for an older, disconnected or slow node stays unknown.
 """
 
 import asyncio
@@ -24,13 +25,13 @@ from pyswarm.proto.v1 import needs_pb2 as pb
 from pyswarm.proto.v1 import needs_pb2_grpc, types_pb2
 
 ROUNDS = (3, 20, NODES_ASKED_MAX)
-"""How many of a service's nodes have been asked after each round."""
+"""How many of a service's nodes have been queried after each round."""
 ROUND_SECONDS = 1.0
-"""How long a round waits for nodes that are silent; what they say later still counts."""
+"""How long a round waits for answers. Later answers still count."""
 
 
 class _Question:
-    """Which nodes still owe an answer to one client, and what the others have said."""
+    """One client's query: the nodes that have not answered yet, and the answers so far."""
 
     def __init__(self) -> None:
         self.awaited: set[str] = set()
@@ -39,7 +40,7 @@ class _Question:
 
 
 class PathQuestions:
-    """`put` sends a node a question, and returns whether an answer can be expected."""
+    """Path queries to nodes. `put` sends one to a node, and returns whether an answer can be expected."""
 
     def __init__(self, put: Callable[[str, pb.PathQuestion], bool], entropy: Entropy) -> None:
         self._put = put
@@ -47,7 +48,7 @@ class PathQuestions:
         self._open: dict[str, _Question] = {}
 
     async def ask(self, wanted: Sequence[Inquiry]) -> Answers:
-        """Return what the nodes that were asked have said in time."""
+        """Query the nodes and return the answers that arrive in time."""
         question_id, unasked = self._entropy.new_id(), paths_by_node(wanted)
         question = self._open[question_id] = _Question()
         try:
@@ -64,7 +65,7 @@ class PathQuestions:
         return question.answers
 
     def take(self, node_id: str, answer: pb.PathAnswer) -> None:
-        """Take a node's answer. One that comes too late, or that nobody has asked this node for, is dropped."""
+        """Record a node's answer. Late and unsolicited answers are dropped."""
         question = self._open.get(answer.question_id)
         if question is not None and node_id in question.awaited:
             question.awaited.remove(node_id)
@@ -73,7 +74,7 @@ class PathQuestions:
 
 
 async def _until_known(question: _Question, wanted: Sequence[Inquiry]) -> None:
-    """Wait until every node that was asked has answered, or each service has a node, but no longer than a round."""
+    """Wait at most one round, until every queried node has answered or each service has a suitable node."""
     unmet = list(wanted)
     with suppress(TimeoutError):
         async with asyncio.timeout(ROUND_SECONDS):
@@ -95,7 +96,7 @@ class NeedsServicer(needs_pb2_grpc.NeedsServicer):
         of_volumes = await asyncio.to_thread(volume_warnings, seen, specs)
         if request.only_volumes:
             return pb.ListUnmetNeedsResponse(warnings=of_volumes)
-        # It may look at thousands of nodes for each service: nothing to keep the event loop waiting for.
+        # This may scan thousands of nodes per service, which is too slow for the event loop.
         wanted = await asyncio.to_thread(inquiries, specs, seen.nodes())
         answers = await self._questions.ask(wanted)
         of_paths = [text for each in wanted for text in warnings_of(each, answers)]

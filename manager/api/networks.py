@@ -1,7 +1,7 @@
-"""The Networks service: decode, ask a pure function what to change, have it written, encode. All runs on the leader.
+"""The Networks service: create, list, remove, connect and disconnect. Runs on the leader.
 
-Workers call it for the people at their machines. A worker is shown the networks that are attachable or have containers
-on it, and has a say over its own containers alone.
+Workers call it on behalf of their local users. A worker sees only networks that are attachable or used by its tasks,
+and may connect or disconnect only its own containers.
 """
 
 import asyncio
@@ -69,7 +69,7 @@ class NetworksServicer(networks_pb2_grpc.NetworksServicer):
             used = [network.id for network in found if is_used(seen, network)]
             return found, used, [_view(seen, network) for network in found] if request.with_views else []
 
-        # It walks over the tasks of networks: nothing to keep the event loop waiting for.
+        # This scans the networks' tasks, which is too slow for the event loop.
         networks, used_ids, views = await asyncio.to_thread(look)
         return await encode_in_turns(
             pb.ListNetworksResponse(used_ids=used_ids, awaits_upgrade=awaits_upgrade(seen), version=seen.version),
@@ -119,7 +119,9 @@ class NetworksServicer(networks_pb2_grpc.NetworksServicer):
         return pb.DisconnectContainerResponse()
 
     async def _write(self, decide: Callable[[Snapshot], tuple[Plan, Told]]) -> tuple[int, Plan, Told]:
-        """Commit a plan, and return what was to be told with it. Each depends on networks that it does not change."""
+        """Commit a plan and return it with its result. Serialized, as each plan depends on networks it does
+        not change.
+        """
         told: list[Told] = []
 
         def decided(seen: Snapshot) -> Plan:
@@ -133,7 +135,7 @@ class NetworksServicer(networks_pb2_grpc.NetworksServicer):
 
 
 def _calling_worker() -> str | None:
-    """Return the id of the worker that calls, None for a manager or its administrator."""
+    """Return the calling worker's id, or None for a manager or its administrator."""
     caller = current_caller()
     return None if caller.is_local or caller.role is Role.MANAGER else caller.node_id
 
@@ -148,7 +150,7 @@ def _shown_to(seen: Snapshot, worker: str | None) -> Callable[[Network], bool]:
 
 @contextmanager
 def _as_told_to(worker: str | None) -> Iterator[None]:
-    """A worker is told the same of a network that it is not shown as of one that is not there."""
+    """Give a worker the same error for a hidden network as for a nonexistent one."""
     try:
         yield
     except NotFound as error:
@@ -167,7 +169,7 @@ def _view(seen: Snapshot, network: Network) -> NetworkNews:
 
 def _network_and_task(seen: Snapshot, network: str, container_id: str, worker: str | None) -> tuple[Network, Task]:
     task = seen.task(container_id)
-    # A worker is not told whether another node has such a container.
+    # Do not reveal to a worker whether another node has such a container.
     if task is None or worker not in (None, task.node_id):
         raise NotFound(
             f"no such container{'' if worker is None else ' on this node'}: {container_id}",
@@ -185,7 +187,7 @@ def _connect_own(seen: Snapshot, request: pb.ConnectContainerRequest, node_id: s
     id, node = request.container_id, seen.node(node_id)
     if node is None or not (is_own_id(id) and id.isascii() and id.isalnum()):
         raise InvalidArgument(
-            "a container of one's own is connected by its node, under its whole id",
+            "a standalone container must be connected by its node, using its full id",
             remedy="Run `pyswarm network connect` there.",
         )
     raise_if_any("container", alias_problems([request.name]))

@@ -1,7 +1,6 @@
-"""The part of the Control service about secrets and configs: decode, decide, have it written, encode.
+"""Secret and config methods of the Control service.
 
-What a secret holds comes in once and never goes out here; only `dispatcher/serving` hands it on, to the nodes that
-need it.
+A secret's data is write-only here. Only `dispatcher/serving` sends it out, to the nodes that need it.
 """
 
 import asyncio
@@ -76,7 +75,7 @@ class PayloadMethods:
                 one_secret(seen, request.id), request.version, labels, same_data=request.same_data
             )
         )
-        # Without a change, it is as it was found just now.
+        # If nothing changed, return the secret as currently stored.
         written = plan.written(Secret, version) or one_secret(self._store.view, request.id)
         return to_message(written, types_pb2.Secret)
 
@@ -100,7 +99,7 @@ class PayloadMethods:
         version, plan = await self._writer.update(
             lambda seen: relabel_payload(one_config(seen, request.id), request.version, labels)
         )
-        # Without a change, it is as it was found just now.
+        # If nothing changed, return the config as currently stored.
         written = plan.written(Config, version) or one_config(self._store.view, request.id)
         return to_message(written, types_pb2.Config)
 
@@ -164,7 +163,7 @@ def _check_kind(kind: str) -> None:
 
 
 def _one_payload(seen: Snapshot, kind: str, name: str) -> Secret | Config:
-    """Return the secret or config of this id, id prefix or name, of which only later versions may be left."""
+    """Return the secret or config with this id, id prefix or name, even if only later versions of it remain."""
     _check_kind(kind)
     if kind == "secret":
         return newest_secret(seen, name) or one_secret(seen, name)

@@ -1,7 +1,7 @@
-"""What a worker may know of services, tasks, nodes and networks: enough to find a service and reach it (pure).
+"""Redact services, tasks, nodes and networks for workers, leaving enough to find a service and reach it (pure).
 
-Each record is made anew of the members that are named here, so one that the model gains stays with the managers.
-Messages and errors stay there too: they quote commands, paths and what health checks print.
+Each record is rebuilt from an allowlist of fields, so a field added to the model is hidden by default. Messages and
+errors are hidden too, because they quote commands, paths and health check output.
 """
 
 from pyswarm.proto.model.networks import NetworkReference, NetworkSpec

@@ -1,4 +1,4 @@
-"""RaftMembership: managers joining and leaving the consensus group."""
+"""The RaftMembership service: managers join and leave the Raft group."""
 
 import asyncio
 from collections.abc import Awaitable, Callable
@@ -23,11 +23,11 @@ from pyswarm.proto.v1 import raft_pb2_grpc
 log = get_logger(__name__)
 
 Ping = Callable[[str], Awaitable[pb.RaftPingResponse]]
-"""Dial a manager's API address and return what it says of itself; raises Unavailable."""
+"""Ping the manager at an API address and return its response; raises Unavailable."""
 
 
 class PingServicer(raft_pb2_grpc.RaftMembershipServicer):
-    """Answers the leader's dial-back; all a manager serves until it is a member."""
+    """Answers the leader's dial-back ping. This is all that a manager serves until it is a member."""
 
     def __init__(self, node_id: str) -> None:
         self._node_id = node_id
@@ -63,13 +63,13 @@ class RaftMembershipServicer(PingServicer):
             raise PermissionDenied(f"node {caller.node_id} asked to add node {member.node_id} as a manager")
         reads = await self._dial_back(member)
         await self._writer.update(lambda seen: _if_wanted(seen, member, reads))
-        # That may take minutes, in which others join and leave.
+        # Catching up may take minutes, so it runs outside the lock while other managers join and leave.
         await self._consensus.bring_up_to_date(member)
         async with self._one_at_a_time:
-            # Again, before it counts: were it ended as a member, a group of two would have lost its quorum.
+            # Check again before it becomes a voter: if it were then shut down, a group of two would lose its quorum.
             await self._writer.update(lambda seen: _if_wanted(seen, member, reads))
             for stale in self._consensus.members():
-                # A manager that lost its disk comes back under a new raft id; the old one can never answer again.
+                # A manager that lost its disk returns under a new raft id; the old member will never respond again.
                 if stale.node_id == member.node_id and stale.raft_id != member.raft_id:
                     await self._consensus.remove_member(stale.raft_id)
             await self._consensus.add_member(member)
@@ -81,9 +81,9 @@ class RaftMembershipServicer(PingServicer):
         return pb.RaftJoinResponse(members=[message_of(m) for m in self._consensus.members()])
 
     async def _dial_back(self, member: Member) -> int:
-        """Return the format that it reads.
+        """Ping the joining manager and return the newest store format that it can read.
 
-        A member that cannot be reached would cost the group its quorum, so try before it counts.
+        An unreachable voter could cost the group its quorum, so this is checked before it is added.
         """
         try:
             answered = await self._ping(member.api_addr)
@@ -107,13 +107,13 @@ class RaftMembershipServicer(PingServicer):
         if node_id == self._consensus.self_member.node_id:
             await self._consensus.transfer_leadership()
             raise FailedPrecondition("leadership was handed over first", remedy="Ask again: the new leader answers.")
-        # The wish first: should this leader fall before all is done, or the caller wait no longer until a newcomer is
-        # added, it is seen to all the same (leader/roles.py).
+        # Record the desired role first. If this leader fails midway, or the caller times out while another manager is
+        # being added, the role manager still completes the removal (leader/roles.py).
         await self._writer.update(lambda seen: _to_be_worker(seen, node_id))
         async with self._one_at_a_time:
             for member in self._consensus.members():
                 if member.node_id == node_id:
-                    with suppress(NotFound):  # whoever sees to wishes was faster
+                    with suppress(NotFound):  # the role manager removed it first
                         await self._consensus.remove_member(member.raft_id)
             await self._writer.update(lambda seen: _as_worker(seen, node_id))
         log.info("manager left", node=node_id)
@@ -125,8 +125,11 @@ def _not_yet() -> Unavailable:
 
 
 def _if_wanted(seen: Snapshot, member: Member, reads: int) -> Plan:
-    """Write nothing. Raises NotFound or FailedPrecondition when the node was removed or demoted while it joined, and
-    ManagerTooOld when it could not read what the managers store."""
+    """Check that the node may join, and return an empty plan.
+
+    Raises NotFound or FailedPrecondition if the node was removed or demoted while joining, and ManagerTooOld if it
+    cannot read the cluster's store format.
+    """
     node = _node(seen, member)
     formats.check_readable(seen, reads)
     if node.spec.role is Role.WORKER:

@@ -1,7 +1,7 @@
-"""RaftOperations: how consensus fares, told by any manager, with or without a quorum.
+"""The RaftOperations service: Raft status, served by any manager, with or without a quorum.
 
-Asks the other members for their reports, all at once and with one deadline; who does not answer is part of the answer.
-What the reports mean together: manager/raft/status.py.
+Fetches the other members' reports concurrently under one deadline, and lists the members that do not respond.
+manager/raft/status.py combines the reports.
 """
 
 import asyncio
@@ -20,13 +20,13 @@ from pyswarm.proto.v1 import raft_pb2 as pb
 from pyswarm.proto.v1 import raft_pb2_grpc
 
 CONFIRM_TIMEOUT_SECONDS = 1.0
-"""A leader that no majority answers for this long has none; longer than an election timeout."""
+"""A leader that no majority acknowledges within this time has no quorum. Longer than an election timeout."""
 
 REPORT_TIMEOUT_SECONDS = 2.0
-"""A member that takes longer to say how it is counts as not answering."""
+"""A member that takes longer to send its report counts as unresponsive."""
 
 Ask = Callable[[str], Awaitable[pb.RaftMemberReport]]
-"""Ask the manager at this API address for its report; raises SwarmError."""
+"""Fetch the report of the manager at this API address; raises SwarmError."""
 
 
 class RaftOperationsServicer(raft_pb2_grpc.RaftOperationsServicer):
@@ -40,7 +40,7 @@ class RaftOperationsServicer(raft_pb2_grpc.RaftOperationsServicer):
         store: Store,
         ask: Ask,
     ) -> None:
-        """`confirm` returns once a majority has said that this manager leads; raises SwarmError when none does."""
+        """`confirm` returns once a majority has confirmed this manager's leadership, or raises SwarmError."""
         self._report = report
         self._confirm = confirm
         self._rotate_key = rotate_key
@@ -76,13 +76,15 @@ class RaftOperationsServicer(raft_pb2_grpc.RaftOperationsServicer):
         )
 
     async def _own_report(self) -> MemberReport:
-        """Return what this member says now. What it heard a moment ago does not make it lead a majority: it asks."""
+        """Return this member's current report. A leader first confirms its quorum instead of trusting
+        recent replies.
+        """
         if self._report().role is not RaftRole.LEADER:
             return self._report()
         try:
             await self._confirm()
         except SwarmError:
-            # It is the answer to what was asked, not a failure to answer.
+            # A lost quorum is part of the report, not an error.
             return replace(self._report(), has_quorum=False)
         return self._report()
 

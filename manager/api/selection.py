@@ -1,4 +1,4 @@
-"""Find objects by what people type: an id, a name, a hostname or a unique id prefix (pure)."""
+"""Look up objects by user input: an id, a name, a hostname or a unique id prefix (pure)."""
 
 from collections.abc import Callable, Iterable, Sequence
 from typing import TypeVar
@@ -63,10 +63,10 @@ def find_nodes(seen: Snapshot, wanted: Sequence[str]) -> list[Node]:
 
 
 def find_tasks(seen: Snapshot, wanted: Sequence[str]) -> list[Task]:
-    """Return the tasks whose ids are, or begin with, any of `wanted`, by id. The ids that Docker's API shows for
-    their containers count too.
+    """Return the tasks whose ids equal or begin with any of `references`, sorted by id.
 
-    A walk over all tasks when one of them is no whole id: nothing for the event loop.
+    The container ids shown by the Docker API match too. Scans all tasks unless every reference is a full id, so do not
+    call it on the event loop.
     """
     found = {id: task for id in wanted if (task := seen.task(id)) is not None}
     if prefixes := tuple(id for id in wanted if id not in found and 0 < len(id) < ID_LENGTH):
@@ -121,7 +121,7 @@ def find_configs(seen: Snapshot, wanted: Sequence[str]) -> list[Config]:
 
 
 def one_network(seen: Snapshot, wanted: str, is_shown: Callable[[Network], bool] = lambda _: True) -> Network:
-    """Return the network with this id, name or unique id prefix, of those that the caller is shown.
+    """Return the network with this id, name or unique id prefix, among those visible to the caller.
 
     Raises NotFound, InvalidArgument when ambiguous.
     """

@@ -1,4 +1,4 @@
-"""The part of the Control service about stacks: decode, decide, have it written or only foreseen, encode."""
+"""Stack methods of the Control service: apply, plan (dry run), roll back and remove."""
 
 import asyncio
 from collections.abc import Callable, Sequence
@@ -48,7 +48,7 @@ class StackMethods:
         await self._consensus.read_barrier()
         seen = self._store.view
         plan, outcome = decide(seen)
-        # It takes the decisions of a whole deploy: nothing to keep the event loop waiting for.
+        # This computes a whole deploy, which is too slow for the event loop.
         return await asyncio.to_thread(_plan_message, seen, plan, outcome, self._clock.now())
 
     async def _validated(self, request: pb.ApplyStackRequest) -> Callable[[Snapshot], StackDecision]:
@@ -57,7 +57,7 @@ class StackMethods:
         return await off_loop_for_templates(drivers, lambda: self._applied(request))
 
     def _applied(self, request: pb.ApplyStackRequest) -> Callable[[Snapshot], StackDecision]:
-        """Return the decision; raise InvalidArgument for what no view can make right."""
+        """Return the decision function. Raises InvalidArgument for a request that is invalid in any cluster state."""
         specs = [from_message(message, ServiceSpec) for message in request.services]
         for spec in specs:
             validate_service_spec(spec)

@@ -1,4 +1,4 @@
-"""The part of the Control service about tasks: find those that are asked for and what they refer to, encode."""
+"""Task methods of the Control service: list the requested tasks and the objects they refer to."""
 
 import asyncio
 from typing import Any
@@ -20,7 +20,7 @@ from pyswarm.proto.v1 import types_pb2
 
 
 class Listed(Struct, frozen=True):
-    """Tasks, and the revisions, nodes, services and networks that they name, each once and by id."""
+    """Tasks, and the revisions, nodes, services and networks they refer to, deduplicated and sorted by id."""
 
     tasks: list[Task]
     revisions: list[Revision]
@@ -40,7 +40,7 @@ class TaskMethods:
     async def ListTasks(self, request: pb.ListTasksRequest, context: Any) -> Any:
         await self._consensus.read_barrier()
         seen = self._store.view
-        # It may walk over all tasks: nothing to keep the event loop waiting for.
+        # This may scan all tasks, which is too slow for the event loop.
         found = await asyncio.to_thread(list_tasks, seen, request)
         return await encode_in_turns(
             pb.ListTasksResponse(version=seen.version, alike_revisions=found.alike_revisions),
@@ -53,7 +53,7 @@ class TaskMethods:
 
 
 def list_tasks(seen: Snapshot, request: pb.ListTasksRequest) -> Listed:
-    """Return what a request asks for. Raises NotFound and InvalidArgument for the services and nodes it names."""
+    """Return the requested tasks. Raises NotFound and InvalidArgument for the services and nodes that it names."""
     tasks = _asked_for(seen, request)
     revisions = {id: seen.revision(id) for id in sorted({task.revision_id for task in tasks})}
     nodes = {id: seen.node(id) for id in sorted({task.node_id for task in tasks})}

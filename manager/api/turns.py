@@ -1,4 +1,4 @@
-"""Answer with thousands of objects in turns: heartbeats, writes and other callers do not wait for all of them."""
+"""Encode large responses in batches, yielding to the event loop so that heartbeats and other calls are not delayed."""
 
 import asyncio
 from collections.abc import AsyncIterator, Iterable
@@ -11,15 +11,16 @@ from google.protobuf.message import Message
 T = TypeVar("T")
 
 OBJECTS_IN_A_TURN = 100
-"""To put so many into messages takes some milliseconds."""
+"""Converting this many objects to messages takes a few milliseconds."""
 
 TURN_SECONDS = 0.01
-"""Of processor time, for a long answer. On a busy leader the others take 40 ms between two turns, so in turns of a
-hundred objects a list of 5,000 nodes would wait for two seconds."""
+"""CPU time after which a long response yields. On a busy leader each yield costs 40 ms, so yielding after every hundred
+objects would delay a list of 5,000 nodes by two seconds.
+"""
 
 
 async def in_turns(objects: Iterable[T], *, at_once: int = OBJECTS_IN_A_TURN) -> AsyncIterator[T]:
-    """Yield `objects`; others get their turn on the event loop whenever `at_once` of them were taken."""
+    """Yield `objects`, letting other tasks run on the event loop after every `at_once` of them."""
     for number, item in enumerate(objects, start=1):
         yield item
         if number % at_once == 0:
@@ -27,10 +28,10 @@ async def in_turns(objects: Iterable[T], *, at_once: int = OBJECTS_IN_A_TURN) ->
 
 
 async def encode_in_turns(rest: Message, **members: Iterable[Message]) -> bytes:
-    """Return `rest` with these repeated members, encoded a hundred of them at a time: an answer as it travels.
+    """Return the wire encoding of `base` with these repeated fields, encoded a hundred elements at a time.
 
-    Protobuf takes messages of one type that follow each other for one with all that is in them. gRPC would encode
-    150,000 tasks in one go: half a second.
+    Protobuf parses concatenated messages of one type as a single merged message. gRPC would encode 150,000 tasks in one
+    call, blocking for half a second.
     """
     parts = [rest.SerializeToString()]
     began = thread_time()

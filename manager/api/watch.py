@@ -1,7 +1,7 @@
-"""Control.Watch: the store's commits as a stream of (action, kind, id), filtered by what the caller asked for.
+"""Control.Watch: stream the store's commits as (action, kind, id), filtered by the request.
 
-The store is asked for no more than the caller wants, so that thousands of callers who each follow one node or service
-cost nothing while others change; a stack is followed by looking at everything of the kinds asked for.
+The store subscription is as narrow as possible, so thousands of callers that each watch one node or service cost
+nothing when other objects change. Watching a stack has to examine every object of the requested kinds.
 """
 
 from collections.abc import AsyncIterator, Iterable
@@ -16,21 +16,21 @@ from pyswarm.proto.model.objects import STACK_LABEL, Network, Node, Object, Serv
 from pyswarm.proto.v1 import control_pb2 as pb
 
 WATCHABLE: tuple[Kind, ...] = ("node", "service", "task", "network")
-"""Kinds people may watch. The cluster object holds the CA key; revisions say nothing that a service does not."""
+"""Kinds that users may watch. The cluster object holds the CA key; revisions add nothing to service events."""
 
 
 async def watch_events(store: Store, request: pb.WatchRequest) -> AsyncIterator[pb.WatchEvents]:
     """Yield an empty message at once, then one per version with a matching event.
 
-    The first message tells that the watch is in place: what the caller reads after it, plus the
-    events that follow, has no gap. With `after_version` the gap-free view is the one the caller has already.
+    The first message confirms that the watch is established: a read after it, plus the events that follow, has no gap.
+    With `after_version`, the events continue from the state that the caller already has.
 
-    Writes that travelled in one entry have one version, and are told together: who was told a part of them could not
-    resume behind that version without missing the rest. They are applied in one go, so they come in one batch.
+    Writes in the same Raft entry share a version and are sent together, because a caller that received only some could
+    not resume after that version without missing the rest. They are applied together, so they arrive in one batch.
 
     Raises:
         InvalidArgument: the request names a kind that cannot be watched, or a negative version.
-        VersionTooOld: what came after `after_version` is not remembered any more.
+        VersionTooOld: the history after `after_version` has been compacted.
         Overrun: the caller does not keep up.
     """
     selectors = selectors_of(request)
@@ -45,7 +45,7 @@ async def watch_events(store: Store, request: pb.WatchRequest) -> AsyncIterator[
 
 
 def selectors_of(request: pb.WatchRequest) -> frozenset[Selector]:
-    """Return what to ask the store for: as little as contains everything the request wants.
+    """Return the narrowest store selectors that cover the request.
 
     Raises:
         InvalidArgument: the request names a kind that cannot be watched, or a negative version.
@@ -82,7 +82,7 @@ def _matching(commit: Commit, request: pb.WatchRequest) -> Iterable[pb.WatchEven
 
 
 def _is_wanted(subject: Object, seen: Snapshot, request: pb.WatchRequest) -> bool:
-    """Judge what the selectors let through: they hold one of a request's conditions, and never a stack's."""
+    """Apply the request's full filter. The selectors cover only one of its conditions, and never the stack."""
     service_id = subject.id if isinstance(subject, Service) else subject.service_id if isinstance(subject, Task) else ""
     if request.service_id and service_id != request.service_id:
         return False

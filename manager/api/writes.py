@@ -1,8 +1,8 @@
-"""The part of the Control service about many writes on one stream: decode, decide, have them written together, encode.
+"""Control.Write: many writes on one stream, committed in batches.
 
-The writes of one request are decided in order (store/gather.py) and committed in as few entries as they fit: that is
-what makes a write on a stream cost a small part of a call. One that is refused or overtaken is decided again by itself,
-exactly as its own method would.
+A request's writes are decided in order (store/gather.py) and committed in as few Raft entries as possible, which makes
+a streamed write much cheaper than a call. A write that is rejected or conflicts is decided again alone, exactly as its
+unary method would.
 """
 
 from collections.abc import AsyncIterator, Callable, Sequence
@@ -40,7 +40,7 @@ class WriteMethods:
     _entropy: Entropy
 
     async def Write(self, requests: AsyncIterator[pb.WriteRequest], context: Any) -> AsyncIterator[pb.WriteResponse]:
-        """Answer each request in turn; one that this manager cannot write ends the stream with the reason."""
+        """Respond to each request in order. If this manager cannot commit one, the stream ends with the error."""
         async for request in requests:
             check_caller()
             yield pb.WriteResponse(results=await self._write_each(request.writes))
@@ -62,7 +62,9 @@ class WriteMethods:
         return self._writer.one_by_one() if is_judged_by_others else nullcontext()
 
     async def _write_together(self, decisions: Sequence[Decide]) -> list[pb.WriteResult]:
-        """Commit the first of `decisions` as one, and return their results; none when the first must be alone."""
+        """Commit a prefix of `decisions` as one entry and return its results; empty if the first must be
+        written alone.
+        """
         gathered = gather(self._store.view, decisions)
         if len(gathered.plans) < 2:
             return []
@@ -76,7 +78,7 @@ class WriteMethods:
         try:
             version, plan = await self._writer.update(decide)
         except (NotLeader, Unavailable):
-            # Of no write that follows could be said more.
+            # All following writes would fail in the same way.
             raise
         except SwarmError as error:
             return pb.WriteResult(error=pb.WriteError(code=error.code, message=error.message, remedy=error.remedy))
@@ -84,17 +86,17 @@ class WriteMethods:
 
 
 def _is_judged_by_others(write: pb.ClusterWrite) -> bool:
-    """Whether a write is one of those that are decided one by one (`Writer.one_by_one`)."""
+    """Whether a write depends on other objects and must be serialized (`Writer.one_by_one`)."""
     what = write.WhichOneof("what")
     if what not in ("create_service", "update_service"):
         return what in ("remove_secret", "remove_config")
-    # A message has the members of what it stands for: it need not be read twice.
+    # The message has the same fields as the model type, so it need not be decoded twice.
     spec = cast("ServiceSpec", getattr(write, what).spec)
     return (what == "update_service" and write.update_service.rollback) or services.depends_on_others(spec)
 
 
 def _decision(write: pb.ClusterWrite, new_id: NewId) -> Decide:
-    """Return the decision; for a write that no view can make right, one that says so."""
+    """Return the write's decision function. For an invalid write, that function raises the validation error."""
     try:
         check_understood(write)
         return _DECISIONS[write.WhichOneof("what") or ""](write, new_id)
@@ -190,7 +192,7 @@ _DECISIONS: dict[str, Callable[[pb.ClusterWrite, NewId], Decide]] = {
 
 
 def _written_id(plan: Plan) -> str:
-    """Decisions name first what they are about, behind what they only expect."""
+    """Return the id of the plan's subject: by convention, its first change that is not an `Expect`."""
     for change in plan.changes:
         if not isinstance(change, Expect):
             return change.object.id if isinstance(change, Create | Update) else change.id

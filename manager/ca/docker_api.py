@@ -1,4 +1,4 @@
-"""Issue certificates for Docker's API over TCP. They carry no node's role: nothing else in the cluster takes them."""
+"""Issue certificates for the Docker API over TCP. They carry no node role, so no other cluster API accepts them."""
 
 import ipaddress
 import re
@@ -16,15 +16,15 @@ from pyswarm.proto.model.objects import RootCA
 
 _HOST_NAME = re.compile(r"[a-z0-9][a-z0-9.-]{0,252}")
 _CLUSTERS_OWN = re.compile(r"(?:swarm-(?:manager|worker|ca)|[a-z0-9]{25})\.?")
-"""What nodes ask of each other's certificates: a role, the CA, a node's id."""
+"""Names that nodes verify in each other's certificates: a role, the CA, or a node id."""
 
 
 def issue_for_docker_api(
     root: RootCA, csr_pem: str, *, cluster_id: str, hosts: Sequence[str], now: float, expiry_seconds: float, serial: int
 ) -> x509.Certificate:
-    """Return a client's certificate, or with `hosts` that of a server with these names and addresses."""
+    """Return a client certificate or, with `hosts`, a server certificate for those names and addresses."""
     if not expiry_seconds > 0:
-        raise InvalidArgument("a certificate must last for some time")
+        raise InvalidArgument("a certificate's expiry must be positive")
     unit, usage = (
         (SERVER_UNIT, ExtendedKeyUsageOID.SERVER_AUTH) if hosts else (CLIENT_UNIT, ExtendedKeyUsageOID.CLIENT_AUTH)
     )

@@ -24,9 +24,10 @@ def issue(
     serial: int,
     serves: bool = True,
 ) -> x509.Certificate:
-    """Return a certificate for the key in `csr_pem`, valid from an hour before `now` for `expiry_seconds` more.
+    """Return a certificate for the key in `csr_pem`, valid from an hour before `now` until `expiry_seconds` after it.
 
-    `serves`: whether it is good for a server as well. An administrator's is not, and is told from a node's by that.
+    `serves`: whether it also allows server authentication. An administrator certificate does not, which distinguishes
+    it from a node certificate.
 
     Raises InvalidArgument for a request that is malformed, whose signature is wrong or whose key is not P-256.
     """
@@ -44,7 +45,7 @@ def issue(
 
 
 def leaf(root: RootCA, csr_pem: str, *, now: float, expiry_seconds: float, serial: int) -> x509.CertificateBuilder:
-    """Return what all certificates of this root have in common: they sign no others, and end before it does."""
+    """Return a builder with what all leaf certificates share: they are not CAs, and they do not outlive the root."""
     root_certificate = x509.load_pem_x509_certificate(root.certificate_pem.encode())
     root_key = root_certificate.public_key()
     assert isinstance(root_key, ec.EllipticCurvePublicKey), "a root has no other key"
@@ -77,7 +78,7 @@ def _public_key(csr_pem: str) -> ec.EllipticCurvePublicKey:
 
 def check_clock(client_time: float, *, now: float, expiry_seconds: float) -> None:
     """Raise FailedPrecondition when a certificate issued at `now` would not be valid by the client's clock."""
-    # A time that is not a number is within no bounds.
+    # This form of the comparison also rejects NaN.
     if not now - BACKDATE_SECONDS <= client_time <= now + expiry_seconds:
         raise FailedPrecondition(
             f"the joining machine's clock says {_shown(client_time)}, the cluster's {_shown(now)}: "
@@ -90,5 +91,5 @@ def _shown(seconds: float) -> str:
     try:
         return f"{moment(seconds):%Y-%m-%d %H:%M:%S} UTC"
     except (ValueError, OverflowError, OSError):
-        # What a stranger sends need not be a moment of any calendar.
+        # An unauthenticated client may send a value that is not a valid date.
         return f"{seconds:g} seconds since 1970"

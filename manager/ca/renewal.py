@@ -1,8 +1,8 @@
-"""Decide who may have which certificate renewed, and which of a node's certificates count as its own (pure).
+"""Certificate renewal rules: who may renew which certificate, and which certificates are superseded (pure).
 
-One that has expired cannot be shown in a TLS handshake, so it comes with the request, which is signed with its key as
-well. A key that this CA never certified gets nothing. Neither does one that was superseded: a certificate that was
-copied from a disk once ends with its time, and must not begin again.
+An expired certificate cannot be used in a TLS handshake, so it is sent in the request, which is also signed with its
+key. A key that this CA never certified is refused. So is a superseded one: a certificate that was once copied from a
+disk must not be renewable after it expires.
 """
 
 from cryptography import x509
@@ -25,16 +25,16 @@ JOIN_ANEW = "Run `pyswarm leave --force` on the node, and have it join again."
 
 
 def renewal(seen: Snapshot, caller: Caller, role: Role, *, now: float) -> Plan:
-    """Have a quorum agree that the node still is what it is seen to be, and remember which certificates are its own.
+    """Return a plan that confirms the node's state through a quorum and records its oldest valid certificate.
 
-    The one it shows counts until the next renewal: the answer to this one may be lost.
+    The presented certificate stays valid until the next renewal, because the response to this one may be lost.
 
     Raises:
-        NotFound, PermissionDenied: the node is not to have such a certificate any more.
+        NotFound, PermissionDenied: the node may no longer have such a certificate.
     """
     node = certified_node(seen, caller.node_id)
     certified_role(node, role, shown=caller.role)
-    # Whole seconds, as certificates keep them: the one that is issued now must not seem to be older.
+    # Certificates store whole seconds; round down so that the new one does not appear older than this time.
     issued_at = float(int(now - BACKDATE_SECONDS))
     since = caller.issued_at
     if role is not caller.role:
@@ -42,7 +42,7 @@ def renewal(seen: Snapshot, caller: Caller, role: Role, *, now: float) -> Plan:
     name = "manager_certificate_since" if role is Role.MANAGER else "agent_certificate_since"
     is_known = seen.cluster is not None and seen.cluster.format >= SINCE[f"Node.{name}"]
     why = "its certificate is renewed"
-    # After the clocks were set back, what is issued now must still count as the node's own.
+    # If clocks were set back, the certificate issued now must still count as current.
     since = min(max(since, since_of(node, role)), issued_at)
     if not is_known or since == since_of(node, role):
         return Plan((Expect("node", node.id, node.version),), why=why)
@@ -58,19 +58,19 @@ def certified_node(seen: Snapshot, node_id: str) -> Node:
 
 
 def certified_role(node: Node, wanted: Role, *, shown: Role) -> Role:
-    """Return the role that the node's next certificate carries.
+    """Return the role for the node's next certificate.
 
-    A manager's is for nodes whose stored role that is, not the wish in their spec: the role manager changes it at the
-    right moment of a promotion (before the certificate) and of a demotion (after the node left the consensus group),
-    see leader/roles.py. And it is for managers alone: a worker's certificate brings it only to a node that is on its
-    way into the consensus group. Later that certificate lies on the disk of a manager that may be locked.
+    A manager certificate requires the node's stored role, not the desired role in its spec. The role manager changes
+    the stored role before the certificate is issued on promotion, and after the node has left the Raft group on
+    demotion (leader/roles.py). A worker certificate can be exchanged for a manager certificate only while the node is
+    joining the group: afterwards it is readable on the disk of a manager that may be locked.
 
     Args:
-        wanted: by the node; unset by those of earlier versions, which have one certificate for all.
-        shown: the role of the certificate that the node asks with.
+        wanted: the role that the node requests; unset by older nodes, which have a single certificate.
+        shown: the role of the certificate that the node presents.
 
     Raises:
-        PermissionDenied: a manager's is wanted, and not for this node or not for this certificate.
+        PermissionDenied: a manager certificate is requested, but not allowed for this node or certificate.
     """
     role = wanted or node.role
     if role is not Role.MANAGER:
@@ -88,9 +88,9 @@ def certified_role(node: Node, wanted: Role, *, shown: Role) -> Role:
 
 
 def proven_certificate(root: RootCA, certificate_pem: str, csr_pem: str, signature: bytes) -> x509.Certificate:
-    """Return the certificate that a node had, once it has proved that it holds the key.
+    """Return the node's expired certificate, after verifying that the caller holds its key.
 
-    Raises PermissionDenied: it is not of this cluster, or the request was signed with another key.
+    Raises PermissionDenied if this cluster did not issue it, or the request was signed with another key.
     """
     try:
         certificate = x509.load_pem_x509_certificate(certificate_pem.encode())
@@ -103,16 +103,16 @@ def proven_certificate(root: RootCA, certificate_pem: str, csr_pem: str, signatu
 
 
 def check_renewable(seen: Snapshot, certificate: x509.Certificate) -> NodeIdentity:
-    """Return whose a certificate is that may be renewed although it has expired.
+    """Check that a certificate may be renewed despite having expired, and return its identity.
 
     Raises:
         NotFound: the node was removed.
-        PermissionDenied: the certificate is no node's, or the node has used a newer one after it.
+        PermissionDenied: it is not a node certificate, or the node has since used a newer one.
     """
     identity = identity_of_subject(certificate.subject)
     node = certified_node(seen, identity.node_id)
     if not _is_for_servers(certificate):
-        # An administrator's names a manager as well, and is good for a day.
+        # An administrator certificate also names a manager, and is valid for one day only.
         raise PermissionDenied("the certificate is an administrator's, which is not renewed")
     if certificate.not_valid_before_utc.timestamp() < since_of(node, identity.role):
         raise PermissionDenied(f"node {node.id} has had a newer certificate since", remedy=JOIN_ANEW)
@@ -120,7 +120,7 @@ def check_renewable(seen: Snapshot, certificate: x509.Certificate) -> NodeIdenti
 
 
 def since_of(node: Node, role: Role) -> float:
-    """Return when the oldest certificate was issued that counts as the node's own, for one of its roles."""
+    """Return the issue time of the node's oldest certificate for `role` that is not superseded."""
     return node.manager_certificate_since if role is Role.MANAGER else node.agent_certificate_since
 
 

@@ -56,7 +56,7 @@ def self_signed_root(key: ec.EllipticCurvePrivateKey, *, now: float, serial: int
 
 
 def moment(seconds: float) -> datetime:
-    """Return a moment as certificates keep it: UTC, whole seconds."""
+    """Convert a timestamp to the form stored in certificates: UTC, whole seconds."""
     return datetime.fromtimestamp(int(seconds), UTC)
 
 

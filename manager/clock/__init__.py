@@ -1,4 +1,4 @@
-"""The time by which a manager decides: its system clock, unless that has jumped away from the other machines' clocks.
+"""Cluster time: a manager's system clock, unless that has jumped away from the other machines' clocks.
 
 Clocks are compared by their offset: wall time minus this manager's monotonic time. It stays the same while a clock runs
 normally. The reasons are in docs/decisions/145-cluster-time.md.

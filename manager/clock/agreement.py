@@ -30,19 +30,20 @@ class Readings(Struct, frozen=True, kw_only=True):
 
 
 class Agreement(Struct, frozen=True):
-    """`switch_to` is the manager's new cluster time. `reference` is what clocks are judged against: None while a
-    majority shows a new time that has not settled yet."""
+    """`switch_to` is the manager's new cluster time. `reference` is what clocks are compared with; it is None while a
+    majority shows a new time that has not settled yet.
+    """
 
     reference: float | None
     switch_to: float | None = None
 
 
 class TimeKeeper:
-    """One manager's memory between decisions. `now` is monotonic time."""
+    """Decides one manager's cluster time, and holds the state between decisions. `now` is monotonic time."""
 
     def __init__(self, *, now: float) -> None:
         self.is_established = False
-        """Whether the cluster time is more than the clock that this manager happened to start with."""
+        """Whether the cluster time is confirmed, rather than just this manager's clock at startup."""
         self._started_at = now
         self._candidate: tuple[float, float] | None = None
         """A new time that the majority shows, and since when."""

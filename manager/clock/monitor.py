@@ -31,7 +31,7 @@ STEP_DOWN_SECONDS: Final = 2.0
 """How long the leader's clock must be wrong before it steps down: clocks that are set together are not set at once."""
 
 STEP_DOWN_AGAIN_SECONDS: Final = 30.0
-"""After an attempt that failed: writes wait while leadership is being handed over."""
+"""Delay after a failed attempt, because writes block during a leadership transfer."""
 
 
 class RaftGroup(Protocol):
@@ -139,7 +139,7 @@ class ClockMonitor:
                 self._step_down_at = now + STEP_DOWN_AGAIN_SECONDS
 
     def _successor(self, group: RaftGroup) -> Member | None:
-        """Return a voter whose clock is right. Without one this manager leads on, by the cluster time."""
+        """Return a voter whose clock is right. Without one, this manager remains leader and uses the cluster time."""
         assert self._reference is not None
         right = {member.raft_id for member, (clock, _) in self._peers.items() if agree(clock.system, self._reference)}
         return next((member for member in group.members() if member.raft_id in right & group.reachable()), None)

@@ -1,1 +1,1 @@
-"""Becoming, staying and coming back as a manager: what a member does about itself. What leaders do is in `leader/`."""
+"""A manager's own lifecycle: bootstrap, join, certificates, autolock and recovery. Leader duties are in `leader/`."""

@@ -1,7 +1,7 @@
-"""A manager on its way into the group of the others: what it asks them, of one after the other until one answers.
+"""Client side of joining the Raft group. Each request is retried across the known managers until one responds.
 
-In this order: to be certified as a manager, for which the node's certificate serves; the unlock key, so that all it
-ever writes is wrapped; who the members are; and, once it takes part, to be counted among them.
+A joining manager requests, in order: a manager certificate, authenticating with the node's; the unlock key, so that
+everything it writes is encrypted; the member list; and, once its Raft engine runs, promotion to voter.
 """
 
 import asyncio
@@ -32,7 +32,7 @@ log = get_logger(__name__)
 JOIN_BACKOFF = Backoff(first_seconds=0.2, cap_seconds=2.0)
 
 JOIN_SECONDS = LEARN_SECONDS + 30.0
-"""The leader gives this manager the whole state before it answers. One that is gone is noticed much sooner."""
+"""The leader sends this manager the whole state before it responds. A dead leader is detected much sooner."""
 
 
 class Admission:
@@ -45,7 +45,7 @@ class Admission:
         return await request_certificates(self._certify)
 
     async def unlock_key(self) -> Kek:
-        """Return what wraps the keys of all managers, or that nothing does."""
+        """Return the cluster's key encryption key, which is empty without autolock."""
         answer = await self._ask(
             lambda channel: control_pb2_grpc.ControlStub(channel).GetUnlockKey(
                 control_pb2.GetUnlockKeyRequest(), timeout=10
@@ -62,7 +62,7 @@ class Admission:
         return tuple(member_of(m) for m in answer.members)
 
     async def join(self, member: Member, shown: Source) -> None:
-        """Have the leader make this manager a voter; until then only its dial-back is answered here."""
+        """Ask the leader to make this manager a voter. Until then, serve only the leader's dial-back ping."""
         config = self._config
         ping = PingServicer(config.node_id)
         gate = Gate(Door.MUTUAL, cluster_id=config.cluster_id)
@@ -82,7 +82,7 @@ class Admission:
         return await self._ask(lambda channel: ca_pb2_grpc.CAStub(channel).RenewNodeCertificate(request, timeout=10))
 
     async def _ask(self, ask: Callable[[Any], Awaitable[T]]) -> T:
-        """Return what one of the known managers answers. Raises Unavailable when none is known."""
+        """Call the known managers in turn until one succeeds. Raises Unavailable if none is known."""
         config = self._config
         remotes = [a for a in dict.fromkeys([config.join_remote, *config.managers]) if a and a != config.api_addr]
         if not remotes:

@@ -1,7 +1,7 @@
-"""Compare this manager's state with the others' at each checkpoint, and stop when it is the one that is wrong.
+"""Corruption check: compare state hashes with the other managers at each checkpoint, and stop if outvoted.
 
-Nothing is repaired here: a state that differs is a fault of ours, and a manager that goes on with it would hand it on
-in snapshots. What differs, and who is outvoted, is decided in store/checkpoints.py.
+Nothing is repaired here. Diverged state is a bug in pyswarm, and a manager that kept running would spread it through
+snapshots. store/checkpoints.py decides what differs and who is outvoted.
 """
 
 import asyncio
@@ -24,7 +24,7 @@ REMEDY = (
 )
 
 Ask = Callable[[str], Awaitable[Sequence[Checkpoint]]]
-"""Ask the manager at this API address for its checkpoints; raises SwarmError."""
+"""Fetch the checkpoints of the manager at this API address; raises SwarmError."""
 
 
 class Agreement:
@@ -34,7 +34,7 @@ class Agreement:
         self._store = store
         self._ask = ask
         self._compared = 0
-        """The newest version at which the others were asked."""
+        """The newest version that has been compared."""
 
     async def run(self) -> None:
         """Compare after each new checkpoint, until cancelled. Raises Internal when this manager must stop."""
@@ -43,10 +43,10 @@ class Agreement:
             await self.compare()
 
     async def compare(self) -> None:
-        """Ask the others, if there is a checkpoint they were not asked about; an absent one asks us when it is back.
+        """Compare with the other managers if there is a new checkpoint. An absent manager compares when it returns.
 
         Raises:
-            Internal: a majority agrees on another state than ours.
+            Internal: a majority agrees on a state that differs from this manager's.
         """
         own = await checkpoints_of(self._store)
         if not own or own[-1].version == self._compared:
@@ -77,7 +77,7 @@ class Agreement:
 
 
 async def checkpoints_of(store: Store) -> tuple[Checkpoint, ...]:
-    """Return the store's checkpoints; others get their turn while the digests are made."""
+    """Return the store's checkpoints, yielding to the event loop while the digests are computed."""
     while store.prepare_checkpoints():  # noqa: ASYNC110 - it is the loop that does the work, and nobody is waited for
         await asyncio.sleep(0)
     return store.checkpoints()

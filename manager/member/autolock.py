@@ -1,13 +1,13 @@
-"""Keep this manager's key file wrapped as the cluster object says, for as long as the manager runs.
+"""Autolock: keep this manager's key file wrapped with the unlock key in the cluster object.
 
-The cluster object carries the unlock key (or none), and every manager rewraps its own file as the object replicates:
-with one that is newer than what wraps it now (keys.py). Turning the lock on also exchanges the data key and the key of
-this manager's certificate, because the present ones lay open on this disk. The journal's engine does the first, and
-forgets the old one when no file needs it any more; the second takes the cluster's CA (certificate.py).
+The cluster object carries the unlock key (or none). As it replicates, every manager rewraps its file if that key is
+newer than the current one (keys.py). Enabling the lock also rotates the data key and the key of this manager's
+certificate, because the current ones were stored unencrypted. The Raft engine rotates the data key and discards the old
+one when no file needs it; the certificate is renewed by the cluster's CA (certificate.py).
 
-pyswarmd is told the key, and keeps it in its memory alone: a manager daemon that crashed is started again without
-anybody's help. Before the file changes it is told both keys, so that a crash in between locks nobody out. A pyswarmd
-that takes the place of another is told anew (`tell_again`): it found the manager running, and knows nothing of keys.
+pyswarmd receives the unlock key and holds it in memory only, so it can restart a crashed manager daemon unattended.
+Before the file changes it receives both the old and the new key, so a crash in between cannot lock the manager out. A
+restarted pyswarmd that adopts a running manager has no keys, so they are sent again (`resend_keys`).
 """
 
 import asyncio
@@ -21,7 +21,7 @@ from pyswarm.proto.model.objects import Cluster
 log = get_logger(__name__)
 
 TellKeys = Callable[[Sequence[bytes]], Awaitable[bool]]
-"""Have pyswarmd keep these unlock keys, and no others, for this manager's next start; return whether it has."""
+"""Replace the unlock keys that pyswarmd holds for this manager's next start; return whether that succeeded."""
 
 
 class Autolock:
@@ -34,21 +34,21 @@ class Autolock:
         renew_certificate: Callable[[], None],
         tell: TellKeys,
     ) -> None:
-        """`renew_certificate` has it done as soon as the CA can be asked, and does not wait for that."""
+        """`renew_certificate` schedules a renewal for as soon as the CA is reachable, and does not wait for it."""
         self._keys = keys
         self._store = store
         self._rotate_data_key = rotate_data_key
         self._renew_certificate = renew_certificate
         self._tell = tell
         self._openers = _in_force(keys.kek)
-        """What may open the file on the disk now."""
+        """The keys that may be needed to open the file that is on disk now."""
         self._telling = asyncio.Lock()
 
     async def run(self) -> None:
-        """Follow the cluster object until cancelled.
+        """Watch the cluster object until cancelled.
 
         Raises:
-            OSError: the key file cannot be written; what is on the disk is the file as it was.
+            OSError: the key file cannot be written; the file on disk is unchanged.
         """
         await self.tell_again()
         while True:
@@ -59,10 +59,10 @@ class Autolock:
                     async for commit in commits:
                         await self.follow(commit.snapshot.cluster)
                 except Overrun:
-                    log.info("reading the cluster object anew: changes were missed")
+                    log.info("rereading the cluster object: the watch missed changes")
 
     async def follow(self, cluster: Cluster | None) -> None:
-        """Wrap the key file as `cluster` says, unless it is wrapped so or by a newer word."""
+        """Wrap the key file with `cluster`'s unlock key, unless it already uses that key or a newer one."""
         if cluster is not None:
             await self._take(Kek(cluster.unlock_key, cluster.version))
         if self._keys.needs_rotation:
@@ -71,8 +71,8 @@ class Autolock:
             self._renew_certificate()
 
     async def tell_again(self) -> bool:
-        """Tell pyswarmd what opens this manager's state now; return whether it was heard."""
-        # One after the other: the last word that pyswarmd hears must be the newest.
+        """Send pyswarmd the current unlock keys; return whether it received them."""
+        # Serialized, so that the last keys that pyswarmd receives are the newest.
         async with self._telling:
             return await self._tell(self._openers)
 
@@ -85,7 +85,7 @@ class Autolock:
         await asyncio.to_thread(self._keys.rewrap, kek)
         self._openers = _in_force(kek)
         await self.tell_again()
-        log.info("this manager's keys are wrapped anew", locked=bool(kek.key), version=kek.version)
+        log.info("rewrapped this manager's keys", locked=bool(kek.key), version=kek.version)
 
 
 def _in_force(kek: Kek) -> list[bytes]:

@@ -1,10 +1,10 @@
-"""Make a new cluster: root CA, join tokens, and the first manager's identity.
+"""Bootstrap a new cluster: root CA, join tokens, and the first manager's identity.
 
     echo '{"advertise_addr": "10.0.0.1"}' | python -m pyswarm.manager.member.bootstrap --root ROOT
 
-A one-shot that pyswarmd runs for `pyswarm init` (docs/reference/seams.md). Writes `certificates/`, the manager's keys
-and `manager/bootstrap.msgpack`, the objects that it proposes as its first entry; prints one JSON object. With
-`autolock` that has the unlock key, which is nowhere on the disk: pyswarmd hands it to the manager.
+A one-shot command that pyswarmd runs for `pyswarm init` (docs/reference/seams.md). Writes `certificates/`, the
+manager's keys and `manager/bootstrap.msgpack` (the objects of the first Raft entry), and prints one JSON object. With
+`autolock`, that object includes the unlock key, which is never written to disk: pyswarmd passes it to the manager.
 """
 
 import math
@@ -34,9 +34,9 @@ MIN_CERT_EXPIRY_SECONDS = 3600.0
 
 
 def bootstrap(paths: NodePaths, options: dict[str, Any], clock: Clock, entropy: Entropy) -> dict[str, Any]:
-    """Make everything of a new cluster on disk and return its ids.
+    """Write a new cluster's files and return its ids.
 
-    Raises InvalidArgument, and FailedPrecondition on a machine that is a node already: its key must not be lost.
+    Raises InvalidArgument, or FailedPrecondition if this machine is already a node, whose key must not be overwritten.
     """
     if paths.node_file.exists():
         raise FailedPrecondition("this machine is a node already", remedy="Leave its cluster first: `pyswarm leave`.")
@@ -94,7 +94,7 @@ def _cluster_spec(options: dict[str, Any]) -> ClusterSpec:
         raise InvalidArgument(f"a heartbeat of {heartbeat:g} s is too short", remedy="Use at least 100ms.")
     pools = options.get("default_addr_pools") or []
     if not isinstance(pools, list) or not all(isinstance(pool, str) for pool in pools):
-        raise InvalidArgument(f"default_addr_pools is no list of subnets: {pools!r}")
+        raise InvalidArgument(f"default_addr_pools is not a list of subnets: {pools!r}")
     spec = ClusterSpec(
         task_history_retention_limit=int(
             _number(options, "task_history_limit", float(default.task_history_retention_limit))
@@ -116,7 +116,7 @@ def _cluster_spec(options: dict[str, Any]) -> ClusterSpec:
 def _texts(options: dict[str, Any], name: str) -> dict[str, str]:
     value = options.get(name) or {}
     if not isinstance(value, dict) or not all(isinstance(each, str) for each in value.values()):
-        raise InvalidArgument(f"{name} are no texts by name: {value!r}")
+        raise InvalidArgument(f"{name} is not a map of strings: {value!r}")
     return value
 
 

@@ -1,9 +1,9 @@
-"""This manager's own certificate: the one of role manager, apart from the node's, which is a worker's.
+"""The manager certificate: storage and renewal. It is separate from the node's certificate, which has the worker role.
 
-It lies with the data keys (sealing/keys.py), under the unlock key if there is one, and is used from memory: the disk of
-a locked manager makes nobody a manager, while the node's agent goes on with what it has. A manager on its way into the
-group asks for it with the node's certificate, later ones are had with the one before. It is renewed in time, and at
-once when its key lay open on the disk before the lock was turned on.
+It is stored with the data keys (sealing/keys.py), encrypted under the unlock key if there is one, and used from memory.
+A locked manager's disk therefore grants no manager access, while the node's agent keeps running with the worker
+certificate. A joining manager requests it with the node's certificate; renewals use the previous one. It is renewed
+before it expires, and immediately if its key was stored unencrypted before autolock was enabled.
 """
 
 import asyncio
@@ -26,11 +26,11 @@ from pyswarm.proto.v1 import ca_pb2, types_pb2
 log = get_logger(__name__)
 
 AskCA = Callable[[ca_pb2.RenewNodeCertificateRequest], Awaitable[ca_pb2.RenewNodeCertificateResponse]]
-"""Have the cluster's CA answer; raises SwarmError."""
+"""Send a renewal request to the cluster's CA; raises SwarmError."""
 
 
 class ManagerCertificate:
-    """Use `certificates` wherever this manager shows who it is."""
+    """Use `certificates` wherever this manager authenticates itself."""
 
     def __init__(
         self, keys: KeyFile, *, ask: AskCA, clock: Clock = SYSTEM_CLOCK, entropy: Entropy = SYSTEM_ENTROPY
@@ -42,7 +42,7 @@ class ManagerCertificate:
         self._at_once = asyncio.Event()
 
     def certificates(self) -> Certificates:
-        """Return the present ones."""
+        """Return the current certificates."""
         found = self._keys.certificates
         assert found is not None, "a key file without them adopts the node's when it is opened"
         return found
@@ -61,10 +61,10 @@ class ManagerCertificate:
         )
 
     async def renew(self) -> None:
-        """Have a fresh key signed and keep it. Raises SwarmError, and has the present one then."""
+        """Get a new key signed and store it. Raises SwarmError, leaving the current certificate in place."""
         if self._keys.needs_renewal:
-            # The managers take what one asks with for one's own until the next time (ca/renewal.py). A certificate that
-            # lay open must not be renewed by others once it has expired, so there is a next time at once.
+            # The certificate presented in a renewal stays valid until the next renewal (ca/renewal.py). Renew twice, so
+            # that a copy of the exposed certificate cannot be renewed after it expires.
             await self._exchange(lay_open=True)
         await self._exchange(lay_open=False)
         log.info("this manager's certificate is renewed")
@@ -81,7 +81,7 @@ class ManagerCertificate:
 
 
 async def request_certificates(ask: AskCA) -> Certificates:
-    """Have a fresh key certified as a manager's. Raises SwarmError."""
+    """Request a manager certificate for a new key. Raises SwarmError."""
     key, csr = make_csr()
     answer = await ask(ca_pb2.RenewNodeCertificateRequest(csr_pem=csr, role=types_pb2.MANAGER))
     check_issued(answer.certificate_pem, key_pem=key, root_pem=answer.root_ca_pem)
@@ -89,9 +89,9 @@ async def request_certificates(ask: AskCA) -> Certificates:
 
 
 def adopt_node_certificate(keys: KeyFile, directory: Path) -> None:
-    """Give a manager of an earlier version a certificate of its own: the node's, which was one for all. Blocking.
+    """Upgrade path: adopt the node's certificate, which older versions also used for the manager. Blocking.
 
-    Raises FailedPrecondition when the node's is a worker's.
+    Raises FailedPrecondition if the node's certificate has the worker role.
     """
     if keys.certificates is not None:
         return

@@ -1,4 +1,4 @@
-"""Certify the first manager of a cluster, whose CA nobody but this machine has: for `pyswarm init` and `restore`."""
+"""Issue the first manager's certificates from a local root CA, for `pyswarm init` and `restore`."""
 
 from cryptography import x509
 
@@ -16,7 +16,7 @@ from pyswarm.proto.rpc.tls import Certificates
 def certify_first_manager(
     paths: NodePaths, root_ca: RootCA, *, node_id: str, cluster_id: str, now: float, expiry_seconds: float
 ) -> Certificates:
-    """Write the node's certificate, a worker's as on every node; return the one of its manager, for the key file."""
+    """Write the node's worker certificate, and return the manager certificate for the key file."""
 
     def certified(role: Role) -> tuple[str, str]:
         key, csr = make_csr()

@@ -1,7 +1,7 @@
-"""The objects that `pyswarm init` made, from when they are made until they are in the replicated store.
+"""The bootstrap file: holds the objects created by `pyswarm init` until they are in the replicated store.
 
-They hold the root CA's key. In a cluster that is locked from the beginning the file is sealed under the unlock key,
-which is among them too and must never be on a disk in the open.
+They include the root CA's key. If autolock is enabled at init, the file is encrypted with the unlock key, which is
+among the objects too and must never be on disk in plaintext.
 """
 
 import os
@@ -24,7 +24,7 @@ def initial_objects_file(paths: NodePaths) -> Path:
 
 
 def write_initial_objects(file: Path, objects: Sequence[Object], *, unlock_key: bytes, entropy: Entropy) -> None:
-    """Write them, sealed if there is an `unlock_key`, synced, for their owner alone."""
+    """Write the objects with mode 0600 and fsync them, encrypted if there is an `unlock_key`."""
     content = msgspec.msgpack.encode(objects)
     if unlock_key:
         content = wrap(unlock_key, content, _AAD, entropy)

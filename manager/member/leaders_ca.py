@@ -1,7 +1,7 @@
-"""Have this manager's key certified by the leader, which may be itself.
+"""Renew this manager's certificate through the leader, which may be this manager.
 
-A leader whose certificate has expired can be reached by nobody, not even through its own ports: it certifies itself
-first, then the other managers and the nodes come to it (manager/ca/renewal.py). A quorum agrees to each.
+A leader whose certificate has expired is unreachable, even through its own ports. It renews its own certificate first;
+the other managers and nodes can then renew theirs (manager/ca/renewal.py). Each renewal is confirmed by a quorum.
 """
 
 from collections.abc import Awaitable, Callable
@@ -25,7 +25,7 @@ Renew = Callable[[pb.RenewNodeCertificateRequest, Caller], Awaitable[pb.RenewNod
 
 class LeadersCA:
     here: Renew | None = None
-    """This manager's own CA, once it serves."""
+    """The local CA's renew method, set once this manager is serving."""
 
     def __init__(
         self,
@@ -41,7 +41,7 @@ class LeadersCA:
         self._clock = clock
 
     async def certify(self, request: pb.RenewNodeCertificateRequest) -> pb.RenewNodeCertificateResponse:
-        """Return the leader's answer. Raises SwarmError."""
+        """Return the leader's response. Raises SwarmError."""
         leads, leader = self._leadership()
         shown = certificates_of(self._shown())
         if leads and self.here is not None:

@@ -1,10 +1,11 @@
-"""Make a one-manager cluster out of what this manager has on its disk: the quorum is lost and will not come back.
+"""Force a new single-manager cluster from this manager's disk, after a permanent loss of quorum.
 
     echo '{"raft_id": "…", "advertise_addr": "10.0.0.1"}' | python -m pyswarm.manager.member.recover --root ROOT
 
-A one-shot that pyswarmd runs for `pyswarm init --force-new-cluster`, with the manager stopped (docs/guides/
-operating-managers.md). Cluster id, certificate authority, services, tasks and workers stay; the other managers are
-removed and their certificates refused. The state as it was is kept beside it until the next time.
+A one-shot command that pyswarmd runs for `pyswarm init --force-new-cluster`, with the manager stopped
+(docs/guides/operating-managers.md). The cluster id, certificate authority, services, tasks and workers are preserved;
+the other managers are removed and their certificates refused. The previous state is kept as a backup until the next
+recovery.
 """
 
 import shutil
@@ -32,22 +33,23 @@ from pyswarm.proto.paths import RAFT_PORT, NodePaths
 from pyswarm.proto.unlock_key import parse_unlock_key
 
 REPLACED = "raft.replaced"
-"""Where the state goes that a new one takes the place of."""
+"""The directory to which the previous state is moved."""
 
 NEW = "raft.new"
-"""Where the new one is written."""
+"""The directory in which the new state is written."""
 
 LEFT_OUT: Final = 1_000_000_000
-"""Versions that a new cluster begins behind those on this disk: more than the cluster that is gone can have given out
-since. Who holds one of them, to change an object or to go on watching, is told that it is old, and not taken for
-somebody who has seen what the new cluster did at the same number."""
+"""How many versions the new cluster skips (like etcd's `--bump-revision`): more than the old cluster can have issued
+since this disk was written. A client that updates or resumes a watch with an old version then gets an error, instead of
+being matched to an unrelated version of the new cluster.
+"""
 
 
 def recover(paths: NodePaths, options: dict[str, Any], clock: Clock, entropy: Entropy) -> dict[str, Any]:
-    """Replace the consensus state of this manager by one whose only member it is.
+    """Replace this manager's Raft state with one in which it is the only member.
 
-    Raises FailedPrecondition on a node that is no manager or has no state, Locked when none of the `unlock_keys` among
-    the options opens it; nothing has changed then.
+    Raises FailedPrecondition if the node is not a manager or has no state, and Locked if none of the `unlock_keys` in
+    the options opens it. Nothing is changed in those cases.
     """
     node = _this_manager(paths)
     directory = paths.manager / "raft"
@@ -58,7 +60,7 @@ def recover(paths: NodePaths, options: dict[str, Any], clock: Clock, entropy: En
     last_index, term = read_all(directory, sealer=sealer, machine=store)
     index = last_index + LEFT_OUT
     address = str(options.get("advertise_addr") or node.advertise_addr)
-    # A new id: what the other members still say is for the old one, and finds nobody.
+    # Use a new raft id, so that messages from the former members, addressed to the old one, are ignored.
     member = Member(str(options["raft_id"]), node.node_id, f"{address}:{RAFT_PORT}", f"{address}:{node.port}")
     removed = make_only_manager(store, member, index=index, clock=clock, entropy=entropy)
     exchange_state(directory, lambda new: plant(
@@ -79,14 +81,14 @@ def make_only_manager(store: Store, member: Member, *, index: int, clock: Clock,
 
 
 def write_entry(store: Store, changes: tuple[Change, ...], *, index: int, entropy: Entropy) -> None:
-    """Apply changes as the entry at `index` of a log that nobody else has. Raises Internal when they do not apply."""
+    """Apply changes as the entry at `index` of an unreplicated log. Raises Internal if they do not apply."""
     outcome = decode_outcome(store.apply(index, encode_entry(Entry(entropy.new_id(), 1, 1, changes))))
     if not isinstance(outcome, Applied):
         raise Internal(f"the state could not be changed: {outcome}")
 
 
 def exchange_state(directory: Path, write: Any) -> None:
-    """Have `write(new directory)` write a state, then let it take the place of `directory`, which is kept aside."""
+    """Call `write` with a staging directory, then swap that in for `directory`, which is kept as a backup."""
     aside, replaced = directory.with_name(NEW), directory.with_name(REPLACED)
     shutil.rmtree(aside, ignore_errors=True)
     try:
@@ -102,9 +104,9 @@ def exchange_state(directory: Path, write: Any) -> None:
 
 
 def undo_half_exchange(directory: Path) -> None:
-    """A crash between the two renames of `exchange_state` left the old state aside: begin again with it."""
+    """Restore the old state after a crash between the two renames of `replace_state`."""
     replaced = directory.with_name(REPLACED)
-    # Without a new one it is what an earlier exchange has left, and the present state is gone.
+    # Without a staging directory, the backup is from an earlier replacement and the current state has been lost.
     if not directory.exists() and replaced.exists() and directory.with_name(NEW).exists():
         replaced.rename(directory)
 

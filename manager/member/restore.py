@@ -1,10 +1,10 @@
-"""Make a one-manager cluster out of a backup, on a machine that belongs to no cluster.
+r"""Restore a backup as a single-manager cluster, on a machine that is not in a cluster.
 
     echo '{"file": "…", "key": "PYSWARM-BACKUP-1-…", "raft_id": "…", "advertise_addr": "10.0.0.1"}' \\
         | python -m pyswarm.manager.member.restore --root ROOT
 
-A one-shot that pyswarmd runs for `pyswarm restore`. Cluster id, certificate authority, join tokens, services, secrets,
-configs and the workers' nodes are those of the backup; this machine is a new node, and the only manager.
+A one-shot command that pyswarmd runs for `pyswarm restore`. The cluster id, certificate authority, join tokens,
+services, secrets, configs and worker nodes come from the backup. This machine becomes a new node, and the only manager.
 """
 
 from pathlib import Path
@@ -35,11 +35,11 @@ FIRST_TERM = 1
 
 
 def restore(paths: NodePaths, options: dict[str, Any], clock: Clock, entropy: Entropy) -> dict[str, Any]:
-    """Write certificates and state of the restored cluster's first manager, and return its ids.
+    """Write the certificates and state of the restored cluster's first manager, and return its ids.
 
-    A cluster that was autolocked is so again, under the same unlock key: the answer has it, for pyswarmd.
+    An autolocked cluster stays autolocked under the same unlock key, which the result includes for pyswarmd.
 
-    Raises FailedPrecondition on a machine that is a node already, BackupUnreadable.
+    Raises FailedPrecondition if this machine is already a node, or BackupUnreadable.
     """
     if paths.node_file.exists():
         raise FailedPrecondition("this machine is a node already", remedy="Leave its cluster first: `pyswarm leave`.")
@@ -83,7 +83,7 @@ def restore(paths: NodePaths, options: dict[str, Any], clock: Clock, entropy: En
 
 
 def _kek_of(store: Store) -> Kek:
-    """Return what the restored cluster object, as it is now, says."""
+    """Return the key encryption key of the restored cluster object, at its current version."""
     cluster = store.view.cluster
     assert cluster is not None, "it was looked for when the backup was read"
     return Kek(cluster.unlock_key, cluster.version)

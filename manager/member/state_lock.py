@@ -1,9 +1,11 @@
-"""Let one process at a time work on a manager's state: its daemon, or a one-shot that changes it meanwhile.
+"""Exclusive lock on a manager's state, held by its daemon or by a one-shot command that modifies it.
 
-To read a journal is to cut off what looks torn, so a second reader cuts off what the first has just been promised. A
-pyswarmd that was killed leaves its one-shot behind, and the next one would start the manager beside it.
+Opening a journal truncates what looks like a torn write, so a second process could cut off entries that the first has
+just written. A killed pyswarmd leaves its one-shot command running, and the next pyswarmd would start the manager
+alongside it.
 
-The lock lies with the state: two machines or containers that were given one volume have a /run each.
+The lock file is stored with the state, because two machines or containers that share a volume have separate /run
+directories.
 """
 
 from pyswarm.proto import lock_file
@@ -12,10 +14,10 @@ from pyswarm.proto.paths import NodePaths
 
 
 def hold_state(paths: NodePaths) -> None:
-    """Keep all others from this manager's state until this process ends.
+    """Lock this manager's state until the process exits.
 
     Raises:
-        FailedPrecondition: another process works on it.
+        FailedPrecondition: another process holds the lock.
     """
     if not lock_file.hold(paths.state / "manager-state.lock"):
         raise FailedPrecondition(

@@ -1,5 +1,5 @@
-"""Consensus. The only importer of pysyncobj; everybody else sees `port.Consensus`.
+"""Raft consensus. The only package that imports pysyncobj; the rest of the manager uses `port.Consensus`.
 
-Here: the engine, its step, and what it offers. `records/` are its values, `disk/` what it keeps, `guard/` the core and
-what makes it follow the paper.
+This level has the engine, its event loop step and its operations. `records/` has the data types, `disk/` the
+persistence, and `guard/` the PySyncObj core with the layer that makes it conform to the Raft paper.
 """

@@ -1,9 +1,8 @@
-"""Where the members are to be found: what the log says, and what a member that has moved says of itself since.
+"""Member addresses: those in the log, overridden by newer ones that members have advertised.
 
-A member says where it is in the greeting of every stream it dials, under its certificate. Who hears of a new address
-dials there from then on; the leader puts it into the log, one move at a time, so that those who were not greeted
-learn it too and it outlasts every restart. The voters stay the same, so a move needs none of the care that a change
-of members does.
+A member advertises its address in the authenticated Hello of every stream that it dials. A peer that receives a new
+address dials there from then on. The leader commits it to the log, one change at a time, so that all members learn it
+and it survives restarts. The set of voters does not change, so the precautions for membership changes do not apply.
 """
 
 from collections.abc import Callable
@@ -35,23 +34,23 @@ class AddressBook:
         links: Links,
         submit: Callable[[Member, Callback], None],
     ) -> None:
-        """`submit` puts a move into the log of this leader."""
+        """`submit` appends an address change to this leader's log."""
         self._members = members
         self._links = links
         self._submit = submit
         self._logged = members.present()
         self._told: dict[str, Member] = {}
-        """What members said that the log does not say yet."""
+        """Advertised addresses that are not in the log yet."""
         self._is_moving = False
         self.board: Board[tuple[Member, ...]] = Board(self._sorted())
         self.told(own)
 
     def find(self, raft_id: str) -> Member | None:
-        """Return the member, with the address it was last heard to have."""
+        """Return the member, with its most recently known address."""
         return self._told.get(raft_id) or self._members.known(raft_id)
 
     def told(self, member: Member) -> None:
-        """A member has said where it is; who it is was checked."""
+        """Record the address that an authenticated member has advertised."""
         logged = self._logged.get(member.raft_id)
         if logged is None or logged == member:
             self._told.pop(member.raft_id, None)
@@ -60,7 +59,7 @@ class AddressBook:
             self._told[member.raft_id] = member
 
     def log_changed(self) -> None:
-        """The members may not be the same as before."""
+        """Reload the members from the log, which may have changed."""
         before, self._logged = self._logged, self._members.present()
         for raft_id, member in self._logged.items():
             if self._told.get(raft_id) == member:
@@ -72,7 +71,7 @@ class AddressBook:
         self.board.post(self._sorted())
 
     def announce(self) -> None:
-        """Put what was told into the log. Called on a leader that is ready; costs nothing while there is nothing."""
+        """Propose one pending address change, if there is any. Called on a ready leader."""
         if self._is_moving or not self._told:
             return
         member = next(iter(self._told.values()))
@@ -80,7 +79,7 @@ class AddressBook:
         self._submit(member, partial(self._announced, member))
 
     def leadership_changed(self) -> None:
-        """What becomes of a move under way may never be told: a snapshot can take the place of its entry."""
+        """Forget the in-flight change: its callback may never run, because a snapshot can replace its entry."""
         self._is_moving = False
 
     def _announced(self, member: Member, _result: Any, why: int) -> None:

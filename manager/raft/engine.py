@@ -1,18 +1,19 @@
-"""Take part in the managers' consensus group: the real `port.Consensus`.
+"""The Raft engine: the production implementation of `port.Consensus`.
 
-Brings together, on one event loop, the core behind its guard, the journal with its disk thread, the streams to the
-other members, and the callers who propose and read. This module builds the parts, begins and ends their life, and
-passes on what comes from the network and from callers. Who does what:
+Combines, on one event loop, the PySyncObj core behind its guard, the journal with its disk thread, the streams to the
+other members, and the callers that propose and read. This module builds, starts and stops the parts, and routes network
+events and calls to them:
 
-    step.py            the one step that everything ends in: tick, write, tell
-    snapshotting.py    snapshots, written and received
-    office.py          what only a leader does for callers; roster.py: changes of the members
-    outlook.py         what this member sees of its group
-    standing.py        whether it takes part at all
+    step.py                 the event loop step: tick, write, notify
+    snapshotting.py         writing and installing snapshots
+    leader_operations.py    linearizable reads and leadership transfer
+    conf_changes.py         adding and removing members
+    group_view.py           this member's view of its peers and the leader
+    participation.py        whether this member is running, closed, failed or removed
 
-A member that cannot trust its journal, its log or its core any more stops at once and says nothing further:
-`run` raises what broke. One that another manager refuses because its node was removed from the cluster takes no
-part any more either, from then on and after every restart: `run` goes on, and every call is refused with the remedy.
+A member that can no longer trust its journal, log or core stops at once and sends nothing further, and `run` raises the
+error. A member that a peer rejects because its node was removed from the cluster stops participating permanently,
+across restarts: `run` continues, and every call fails with a remedy.
 """
 
 import asyncio
@@ -61,7 +62,7 @@ log = get_logger(__name__)
 class RaftEngine:
     """Implements `port.Consensus`.
 
-    Life: `await open(...)`, then `run()` in a task of the caller's TaskGroup, then `close()`.
+    Lifecycle: `await open(...)`, then `run()` in a task of the caller's TaskGroup, then `close()`.
     """
 
     @staticmethod
@@ -94,18 +95,18 @@ class RaftEngine:
         check_time: CheckTime = check_system_time,
         clocks: ClockExchange | None = None,
     ) -> "RaftEngine":
-        """Read the disk, restore `state_machine`, bind the raft port. Nothing is sent before `run`.
+        """Read the disk, restore `state_machine`, and bind the raft port. Nothing is sent before `run`.
 
-        `members` matters only while there is no state on disk. `(member,)` makes the first manager of a cluster.
-        Anything else (nobody, or the members it was told about) makes a member that waits to be added by
-        `add_member` on the leader: it must be running by then, because the leader brings it up to date first.
-        `is_removed` tells of a node id whether its certificates are refused, `check_time` refuses those that are out of
-        time. `clocks` is given the other members' clocks.
+        `members` is used only if there is no state on disk. `(member,)` bootstraps the first manager of a cluster. Any
+        other value (empty, or the existing members) creates a member that waits for `add_member` on the leader; it must
+        be running by then, because the leader catches it up first. `is_removed` returns whether a node's certificates
+        are blacklisted, `check_time` rejects certificates outside their validity period, and `clocks` receives the
+        other members' clock samples.
 
         Raises:
-            InvalidArgument: the settings switch a rule off, which only simulations may.
-            JournalDamaged, RaftSnapshotDamaged, SealBroken: the disk cannot be believed; says what to do.
-            Unavailable: the port is taken.
+            InvalidArgument: the settings disable a safety rule, which only simulations may do.
+            JournalDamaged, RaftSnapshotDamaged, SealBroken: the data on disk is corrupt; includes a remedy.
+            Unavailable: the port is in use.
         """
         if off := broken(settings.rules):
             raise InvalidArgument(f"a manager cannot run without the rules {', '.join(off)}")
@@ -221,10 +222,10 @@ class RaftEngine:
         self._addresses.leadership_changed()
         self._step.state_changed(new)
 
-    # -- life
+    # -- lifecycle
 
     async def run(self) -> None:
-        """Take part until `close`; owns every task. Raises what broke when this member had to stop."""
+        """Participate until `close`, owning every task. Raises the error if this member has to stop."""
         self._stopped = self._loop.create_future()
         if self._standing.is_closed:
             return
@@ -248,7 +249,7 @@ class RaftEngine:
             raise failure from failure.__cause__
 
     async def close(self) -> None:
-        """Stop taking part, flush and close the journal. May be called again."""
+        """Stop participating, then flush and close the journal. Idempotent."""
         if self._standing.is_closed:
             return
         self._standing.close()
@@ -257,7 +258,7 @@ class RaftEngine:
         await self._stop()
 
     async def _stop(self) -> None:
-        """What `run` and `close` both end with, once."""
+        """Shutdown shared by `run` and `close`; runs once."""
         async with self._stopping:
             if not self._is_stopped:
                 self._is_stopped = True
@@ -271,7 +272,7 @@ class RaftEngine:
         self._step.board.close()
         self._addresses.board.close()
         await self._snapshots.until_installed()
-        # How the write under way has ended is known here by then.
+        # Afterwards, the outcome of the in-flight write is known.
         await self._disk.drain()
         self._guard.destroy()
         await self._snapshots.settle()
@@ -283,7 +284,7 @@ class RaftEngine:
         self._snapshots.close()
 
     def _fail(self, error: BaseException) -> None:
-        """Stop at once: nothing more is said to anybody."""
+        """Stop at once, without sending any further message."""
         if self._standing.fault is not None:
             return
         self._standing.fail(error)
@@ -301,7 +302,7 @@ class RaftEngine:
 
     @property
     def removal(self) -> NodeRemoved | None:
-        """Why this member takes no part any more, once it was told that its node was removed."""
+        """The error to report, once this member has learned that its node was removed."""
         return self._standing.removal
 
     # -- guard.Host
@@ -339,7 +340,8 @@ class RaftEngine:
         try:
             is_due = self._guard.receive(member, message, self._clock.monotonic())
             self._roster.heard(member.raft_id)
-            # Before the step: a follower acknowledges first, and applies earlier entries while the leader goes on.
+            # Flush before the step: a follower acknowledges first, and applies earlier entries while the leader
+            # proceeds.
             self._step.flush()
             if is_due:
                 self._step.wake()
@@ -366,10 +368,10 @@ class RaftEngine:
         self._step.end()
         self._give_up(self._standing.why_down())
         self._step.board.post(NO_LEADER)
-        # Nobody may be there to say it again at the next start.
+        # Persist it: at the next start, there may be no peer to repeat the notice.
         self._state.note_removal(by.node_id)
 
-    # -- port.Consensus: what others see
+    # -- port.Consensus: state
 
     @property
     def self_member(self) -> Member:
@@ -390,9 +392,9 @@ class RaftEngine:
         return self._outlook.reachable()
 
     def report(self) -> MemberReport:
-        """Say what `pyswarm raft status` shows of this member. Costs a look, no disk and no messages.
+        """Return this member's report for `pyswarm raft status`. Needs no disk or network I/O.
 
-        Raises NodeRemoved once it takes no part any more.
+        Raises NodeRemoved if the node was removed.
         """
         if self._standing.removal is not None:
             raise self._standing.removal
@@ -405,7 +407,7 @@ class RaftEngine:
     def watch_leadership(self) -> AsyncIterator[Leadership]:
         return self._step.board.watch()
 
-    # -- port.Consensus: what is asked of it
+    # -- port.Consensus: operations
 
     async def propose(self, payload: bytes, *, timeout_seconds: float = 10.0) -> tuple[int, bytes]:
         """As in the port. Proposals that travel in one entry have the same index; they are applied in order."""
@@ -429,7 +431,7 @@ class RaftEngine:
         await self._office.hand_over(to)
 
     def yield_elections(self, should_yield: bool) -> None:
-        """Have this member stand for election only after the others have had their chance, or as usual again."""
+        """If `should_yield`, delay this member's campaigns so that the others get elected first."""
         self._guard.yield_elections(should_yield)
 
     async def bring_up_to_date(self, member: Member) -> None:
@@ -442,14 +444,14 @@ class RaftEngine:
         await self._roster.remove(raft_id)
 
     async def rotate_key(self) -> int:
-        """Seal this member's journal and snapshots under a new data key from now on.
+        """Encrypt this member's journal and snapshots with a new data key from now on.
 
-        A snapshot follows as soon as there is something new to hold. Returns how many older keys are kept: each until
-        no file that was sealed under it is there, which later snapshots see to.
+        A snapshot follows as soon as a new entry is applied. Returns how many older keys remain; each is kept until
+        later snapshots have replaced all files encrypted with it.
 
         Raises:
-            ResourceExhausted: the key could not be written; all is as before.
-            Unavailable: this member has stopped, or its disk has failed while it took the key: then it stops.
+            ResourceExhausted: the key could not be written; nothing has changed.
+            Unavailable: this member has stopped, or stops now because its disk failed while writing the key.
         """
         if self._standing.is_down:
             raise self._standing.why_down()
@@ -458,7 +460,7 @@ class RaftEngine:
         except KeysUnchanged as error:
             raise ResourceExhausted(f"the data key cannot be written: {error}", remedy=MAKE_ROOM) from error
         except OSError as error:
-            # Which of the keys is on the disk is not known: nothing may be sealed any more.
+            # It is unknown which key is on disk, so nothing more may be encrypted.
             self._fail(
                 Internal(f"the data key cannot be written: {error}", remedy="Check the disk and its free space.")
             )

@@ -1,7 +1,7 @@
-"""A consensus group of one, in memory: for the tests of rooms that need a `Consensus` but not its disk or network.
+"""An in-memory, single-node `Consensus`, for testing packages that need one without disk or network.
 
-Passes the same conformance suite as the engine (tests/lib/consensus_suite.py). Members added to it are believed
-to be alive and to agree at once. Tests steer it with `lose_leadership`, `lead_again` and `lose_quorum`.
+Passes the same conformance suite as the engine (tests/lib/consensus_suite.py). Added members are assumed to be alive
+and to acknowledge at once. Tests control it with `lose_leadership`, `lead_again` and `lose_quorum`.
 """
 
 import asyncio
@@ -94,10 +94,10 @@ class SingleNodeConsensus:
             self._is_closed = True
             self._board.close()
 
-    # -- what only tests do
+    # -- test controls
 
     def lose_leadership(self, leader: Member | None = None) -> None:
-        """From now on `leader` leads, or nobody known yet."""
+        """Make `leader` the leader, or leave the leader unknown."""
         self._board.post(Leadership(self.leadership.term + 1, leader, is_leader=False, is_ready=False))
 
     def lead_again(self) -> None:
@@ -112,7 +112,7 @@ class SingleNodeConsensus:
         self._has_quorum = True
 
     async def _must_lead(self) -> None:
-        # A real proposal lets other tasks run; a caller must not come to rely on the contrary.
+        # A real proposal yields to other tasks, so callers must not rely on the fake not doing so.
         await asyncio.sleep(0)
         if self._is_closed:
             raise Unavailable("this manager is shutting down")

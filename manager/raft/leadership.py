@@ -1,7 +1,7 @@
-"""One present value and everybody who waits for it to change: who leads, who the members are.
+"""A watchable value, used for the current leadership and member list.
 
-Watchers see the newest value: one that was slow misses what has been overtaken since, never the last. Used by
-the engine and by the fake.
+Watchers see the newest value: a slow watcher skips intermediate values, but never misses the last. Used by the engine
+and by the fake.
 """
 
 import asyncio
@@ -26,7 +26,7 @@ class Board(Generic[T]):
         return self._present
 
     def post(self, value: T) -> bool:
-        """Make `value` the present one; return whether that is a change."""
+        """Set the current value; return whether it changed."""
         if value == self._present:
             return False
         self._present = value
@@ -39,7 +39,7 @@ class Board(Generic[T]):
         self._wake()
 
     async def watch(self) -> AsyncIterator[T]:
-        """Yield the present value at once, then each change, until `close`."""
+        """Yield the current value at once, then each change, until `close`."""
         while True:
             shown, changed = self._present, self._changed
             if self._is_closed:
@@ -50,10 +50,10 @@ class Board(Generic[T]):
                 changed = self._changed
 
     def _wake(self) -> None:
-        # A fresh event for those who come later: an event that was set cannot be waited for again.
+        # Later waiters need a new event, because one that is set no longer blocks.
         self._changed.set()
         self._changed = asyncio.Event()
 
 
 class LeadershipBoard(Board[Leadership]):
-    """The present leadership."""
+    """The current leadership."""

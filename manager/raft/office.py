@@ -1,6 +1,6 @@
-"""What only the leader does for its callers, besides writes: reads that are up to date, and handing leadership over.
+"""Leader-only operations other than writes: linearizable reads and leadership transfer.
 
-And whom it refuses: each refusal says what the caller can do. Changes of the members themselves: roster.py.
+Also the leader and quorum checks, whose errors include a remedy. Membership changes are in conf_changes.py.
 """
 
 import asyncio
@@ -18,7 +18,7 @@ from pyswarm.proto.errors import FailedPrecondition, NotLeader, Unavailable
 
 
 class LeaderOffice:
-    """Implements `roster.Office`."""
+    """Implements `conf_changes.LeaderChecks`."""
 
     def __init__(
         self,
@@ -39,14 +39,14 @@ class LeaderOffice:
         self._settings = settings
         self._standing = standing
 
-    # -- refusals
+    # -- preconditions
 
     @property
     def is_down(self) -> bool:
         return self._standing.is_down
 
     def must_lead(self) -> None:
-        """Raises NotLeader, or why this member takes no part any more."""
+        """Raise NotLeader, or the reason why this member has stopped participating."""
         if self._standing.is_down:
             raise self._standing.why_down()
         if not self._core.is_leader:
@@ -92,7 +92,7 @@ class LeaderOffice:
 
     async def until_ready(self) -> None:
         if self._step.board.present.is_ready:
-            # Mostly so, and a watch costs as much as all else that is done for a read.
+            # Fast path: a watch costs as much as the rest of a read.
             return
         async for leadership in self._step.board.watch():
             if leadership.is_ready:
@@ -101,16 +101,16 @@ class LeaderOffice:
                 raise self._standing.why_down() if self._standing.is_down else self.not_leader()
         raise self._standing.why_down()
 
-    # -- handing over
+    # -- leadership transfer
 
     async def hand_over(self, to: Member | None = None) -> None:
-        """As the port's `transfer_leadership`.
+        """Implements the port's `transfer_leadership`.
 
         Raises:
-            NotLeader: this manager does not lead.
-            FailedPrecondition: there is nobody else.
-            Unavailable: nobody took over in time; this manager goes on leading.
-            NodeRemoved: this manager takes no part any more.
+            NotLeader: this manager is not the leader.
+            FailedPrecondition: there is no other member.
+            Unavailable: no member took over in time; this manager remains leader.
+            NodeRemoved: this manager was removed.
         """
         self.must_lead()
         if len(self._outlook.members()) < 2:

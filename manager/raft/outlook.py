@@ -1,7 +1,7 @@
-"""What one member sees of its group: who the members are, who leads, who is in reach, how far everybody is.
+"""One member's view of its Raft group: the members, the leader, reachability and replication progress.
 
-Looks only; costs no disk and no messages. The log knows a member best, but one that lags may not have read of its
-leader yet, and only a leader is answered by everybody.
+Read-only, with no disk or network I/O. The log is the best source for a member's details, but a lagging follower may
+not have its leader in its log yet, and only a leader gets responses from all members.
 """
 
 from pyswarm.manager.raft.addresses import AddressBook
@@ -60,7 +60,7 @@ class Outlook:
         return heard and (self._addresses.find(heard.raft_id) or heard)
 
     def report(self, applied_index: int) -> MemberReport:
-        """Say what `pyswarm raft status` shows of this member."""
+        """Return this member's report for `pyswarm raft status`."""
         now = self._clock.monotonic()
         role = _ROLES[self._core.state] if self.is_voter() else RaftRole.JOINING
         leader = self._own if role is RaftRole.LEADER else self.leader_elsewhere()

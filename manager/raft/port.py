@@ -1,7 +1,7 @@
-"""What the rest of the manager sees of consensus: two small protocols and a handful of records.
+"""The consensus interface used by the rest of the manager: two small protocols and a few records.
 
-`Consensus` is implemented by `manager/raft/engine.py` (PySyncObj) and by the single-node fake that ships
-in `manager/raft/fake.py`; both pass the same conformance suite. The replicated `StateMachine` is the store.
+`Consensus` is implemented by `manager/raft/engine.py` (PySyncObj) and by the single-node fake in
+`manager/raft/fake.py`; both pass the same conformance suite. The replicated `StateMachine` is the store.
 """
 
 from collections.abc import AsyncIterator, Iterable
@@ -20,8 +20,9 @@ class Member(Struct, frozen=True):
 
 
 class Leadership(Struct, frozen=True):
-    """Who leads, as this member believes it. `is_ready` is true on the leader once all entries of the
-    log at its election are applied here: only then may leader-only work begin."""
+    """The leader, as far as this member knows. `is_ready` is true on the leader once it has applied all entries that
+    were in its log at election; only then may leader-only work begin.
+    """
 
     term: int
     leader: Member | None
@@ -33,13 +34,13 @@ class StateMachine(Protocol):
     """What is replicated. Every method must be deterministic: no clock, no randomness, no set order."""
 
     def apply(self, index: int, payload: bytes) -> bytes:
-        """Apply one committed payload. The result travels only to the local proposer.
+        """Apply one committed payload. The result is returned only to the local proposer.
 
-        Raises when this member cannot go on: it stops, and begins with the same payload when it is started again.
+        Raises if this member cannot continue. It then stops, and retries the same payload after a restart.
         """
 
     def snapshot(self) -> Iterable[bytes]:
-        """Return the state as pieces of at most 64 KiB each.
+        """Return the state as chunks of at most 64 KiB each.
 
         They come from an immutable view, so they may be consumed later, in a thread.
         """
@@ -82,7 +83,7 @@ class Consensus(Protocol):
         """Return an index after which a read of the local state is linearizable; leader only, else `NotLeader`."""
 
     async def bring_up_to_date(self, member: Member) -> None:
-        """Give who is to be a member the state, so that adding it right afterwards is quick. Leader only."""
+        """Catch up a future member as a learner, so that adding it right afterwards is quick. Leader only."""
 
     async def add_member(self, member: Member) -> None:
         """Add a voter, once it is up to date; one change at a time. Leader only."""
@@ -94,4 +95,4 @@ class Consensus(Protocol):
         """Hand leadership to the most advanced other member and return when this one no longer leads."""
 
     async def close(self) -> None:
-        """Stop taking part, flush and close the journal."""
+        """Stop participating, then flush and close the journal."""

@@ -1,7 +1,7 @@
-"""Proposals waiting to enter the log, and those in it whose outcome is awaited.
+"""Track proposals that are queued or in flight, and batch them into log entries.
 
-All that wait travel in one entry (group commit), and few entries are under way at once: under load each carries
-more instead. Every proposal ends in one of three ways: known, refused (nothing was proposed), or unknown.
+All queued proposals go into one entry (group commit), and only a few entries are in flight at once, so entries grow
+under load. Every proposal has one of three outcomes: committed, rejected (nothing was proposed), or unknown.
 """
 
 import asyncio
@@ -28,7 +28,7 @@ class Proposal(Struct, eq=False):
 
 @dataclass
 class Proposals:
-    """`submit` puts one entry into the core's queue and calls back with (index, results) or with None."""
+    """The proposal queue. The engine's step submits `next_batches` to the core and reports each outcome here."""
 
     entry_bytes_max: int
     entry_proposals_max: int
@@ -52,7 +52,7 @@ class Proposals:
 
     def _next_batch(self) -> list[Proposal]:
         if len(self.waiting) <= self.entry_proposals_max:
-            # Mostly all of them fit, which is seen soonest of all together.
+            # Fast path: usually all of them fit.
             batch = [proposal for proposal in self.waiting if not proposal.outcome.done()]
             if sum([len(proposal.payload) for proposal in batch]) <= self.entry_bytes_max:
                 self.waiting.clear()
@@ -79,7 +79,7 @@ class Proposals:
         self._forget(batch)
         for proposal, result in zip(batch, results, strict=True):
             outcome = proposal.outcome
-            # Its caller may have given up, or have been told "unknown" already.
+            # The caller may have cancelled, or already received OutcomeUnknown.
             if not outcome.done():
                 outcome.set_result((index, result))
 
@@ -90,7 +90,7 @@ class Proposals:
             _fail(proposal, why)
 
     def leadership_lost(self, leader: str) -> None:
-        """Nothing waiting was proposed; of what is under way nobody knows."""
+        """Fail all proposals: queued ones were not proposed, and the outcome of in-flight ones is unknown."""
         for batch in self._under_way:
             for proposal in batch:
                 if self.rules.unknown_when_deposed:
@@ -105,8 +105,9 @@ class Proposals:
             _fail(self.waiting.popleft(), why)
 
     def expire(self, now: float) -> None:
-        """Tell whose deadline has passed. To be called several times within the shortest useful deadline: a timer for
-        each proposal would cost as much as half of all else that is done for it."""
+        """Fail proposals whose deadline has passed. Call this several times per shortest useful deadline; a timer per
+        proposal would add half to the cost of each.
+        """
         for batch in self._under_way:
             for proposal in batch:
                 if proposal.deadline <= now:

@@ -1,7 +1,8 @@
-"""Linearizable reads without a write: the read index of the Raft thesis, section 6.4.
+"""Linearizable reads without a log write: ReadIndex, from section 6.4 of the Raft thesis.
 
-A read takes the commit index at its arrival, waits until a majority has answered a heartbeat sent after that (so
-nobody else led in between), and until that index is applied here. All reads of a tick share one round.
+A read records the commit index at its arrival. It then waits until a majority has acknowledged a heartbeat sent after
+that (proving that there was no other leader in between), and until that index is applied locally. All reads of a tick
+share one heartbeat round.
 """
 
 import asyncio
@@ -47,7 +48,7 @@ class Reads:
         return read
 
     def ask(self, read: Read, index: int) -> None:
-        """The read may be answered with `index` once leadership is confirmed."""
+        """Set the read index, which is returned once leadership is confirmed."""
         read.index = index
         read.is_asked = True
 
@@ -66,12 +67,12 @@ class Reads:
                 read.outcome.set_result(read.index)
 
     def refuse(self, why: SwarmError) -> None:
-        """This member does not lead any more."""
+        """Fail all pending reads, because this member is no longer the leader."""
         for read in self._open:
             if not read.outcome.done():
                 read.outcome.set_exception(why)
 
     def drop(self, read: Read) -> None:
-        """Nobody waits for it any more."""
+        """Remove a read whose caller has stopped waiting."""
         read.outcome.cancel()
         self._open.pop(read, None)

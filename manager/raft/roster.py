@@ -1,10 +1,10 @@
-"""Change who is a member: one voter at a time, on the leader, and only when the group can bear it.
+"""Raft configuration changes: add or remove one voter at a time, on the leader, if the quorum allows it.
 
-Decides what is refused; the change itself is an entry of the log, put into force by the core as soon as it is there
-(core.py), and who is a member after it is membership.py's matter. Used by engine.py.
+This module validates a change. The change itself is a log entry, which the core applies as soon as it is appended
+(core.py); membership.py tracks the resulting members. Used by engine.py.
 
-Who is added holds the leader's state before it counts (the Raft thesis, 4.2.1): a group of two cannot write without
-its second member, however long that one takes to restore a large state.
+A new member catches up as a learner before it becomes a voter (Raft thesis, 4.2.1). Otherwise a group of two could not
+write while its second member restores a large state.
 """
 
 import asyncio
@@ -33,20 +33,21 @@ from pyswarm.proto.log import get_logger
 log = get_logger(__name__)
 
 LINK_SECONDS = 5.0
-"""How long who is to be a member may be silent before it is refused."""
+"""How long a learner may be unresponsive before it is rejected."""
 
 LEARN_SECONDS = 300.0
-"""How long it may take to hold what the leader holds."""
+"""How long a learner may take to catch up."""
 
 ROUND_SECONDS = 0.4
-"""It is up to date once it has taken no longer than this for all that was committed when it began: writes that need it
-from then on wait no longer either."""
+"""A learner has caught up once it replicates, within this time, everything that was committed when a round began.
+Writes that later need its vote then wait no longer than this either.
+"""
 
 CHANGE_SECONDS = 10.0
 
 
 class Office(Protocol):
-    """What a change of members asks of the engine."""
+    """What a configuration change needs from the engine."""
 
     @property
     def is_down(self) -> bool: ...
@@ -86,15 +87,15 @@ class Roster:
         self._change = asyncio.Lock()
         self._changed = asyncio.Event()
         self._heard: dict[str, asyncio.Event] = {}
-        """Signs of each newcomer. None waits for another one, nor does any other change: each may take minutes."""
+        """Set on contact with each learner. Catching up may take minutes, so it blocks no other learner or change."""
 
     def heard(self, raft_id: str) -> None:
-        """There is a link to `raft_id`, or it has said something."""
+        """Note that a link to `raft_id` came up, or that it sent a message."""
         if raft_id in self._heard:
             self._heard[raft_id].set()
 
     def leadership_changed(self) -> None:
-        """Whoever waits for a change looks again: this member may not lead any more, or be stopping."""
+        """Wake all waiters to recheck: this member may have lost leadership, or be stopping."""
         self._changed.set()
         for heard in self._heard.values():
             heard.set()
@@ -108,8 +109,7 @@ class Roster:
         """As in the port. The member must be running.
 
         Raises:
-            FailedPrecondition: it cannot be reached, or does not come up to date, or its node is a member under another
-                raft id.
+            FailedPrecondition: it is unreachable, does not catch up, or its node is a member under another raft id.
             NotLeader, Unavailable, OutcomeUnknown: as `propose`.
         """
         async with self._up_to_date(member), self._change:
@@ -120,7 +120,7 @@ class Roster:
             log.info("member added", node=member.node_id, raft_id=member.raft_id)
 
     def _is_present(self, member: Member) -> bool:
-        """Raises AlreadyExists when its raft id is not its own."""
+        """Return whether it is a member already. Raises AlreadyExists if its raft id is or was another member's."""
         known = self._members.known(member.raft_id)
         if known not in (None, member) or self._members.was_removed(member.raft_id):
             raise AlreadyExists(f"the raft id {member.raft_id} is or was another member's")
@@ -128,7 +128,9 @@ class Roster:
 
     @asynccontextmanager
     async def _up_to_date(self, member: Member) -> AsyncIterator[None]:
-        """Within this, `member` holds what this leader holds and follows it, but counts only once it is added."""
+        """Within this context, `member` is a caught-up learner: it follows this leader, but does not vote
+        until added.
+        """
         self._office.must_have_quorum()
         if self._is_present(member):
             yield
@@ -139,7 +141,7 @@ class Roster:
         try:
             await self._reach(member)
             self._office.must_have_quorum()
-            # A change that was given up when it was on its way may have come into force while this one was dialled.
+            # An abandoned in-flight change may have taken effect while the member was being dialled.
             if not self._is_present(member):
                 self._guard.teach(member)
                 await self._learn(member)
@@ -147,12 +149,12 @@ class Roster:
         finally:
             del self._heard[member.raft_id]
             self._guard.forget_learner(member.raft_id)
-            # Were its change still on its way, it would be dialled again with that.
+            # If its change is still in flight, applying that change adds the peer again.
             if member.raft_id not in self._members.present():
                 self._transport.drop_peer(member.raft_id)
 
     async def _reach(self, member: Member) -> None:
-        """A voter that cannot be reached costs the group its quorum, so try before it counts."""
+        """Connect to the member before adding it: an unreachable voter could cost the group its quorum."""
         self._transport.add_peer(member)
         try:
             async with asyncio.timeout(LINK_SECONDS):
@@ -165,7 +167,7 @@ class Roster:
             ) from error
 
     async def _learn(self, member: Member) -> None:
-        """Wait in rounds: each ends when `member` holds what was committed when it began. A short one is the last."""
+        """Wait in rounds, each until `member` has what was committed at the round's start. Stop after a short round."""
         loop = asyncio.get_running_loop()
         began = loop.time()
         round_began, goal = began, self._guard.committed
@@ -190,7 +192,7 @@ class Roster:
                 ) from error
 
     async def _sign(self, member: Member) -> None:
-        """Wait until the newcomer is heard, or this member may not lead any more."""
+        """Wait until the learner responds, or leadership changes."""
         heard = self._heard[member.raft_id]
         heard.clear()
         await heard.wait()
@@ -216,7 +218,7 @@ class Roster:
             log.info("member removed", node=present[raft_id].node_id, raft_id=raft_id)
 
     async def _commit(self, change: MemberChange) -> None:
-        """Commit one change, when no other one is on its way."""
+        """Commit one change, unless another is still uncommitted."""
         outcome: asyncio.Future[None] = asyncio.get_running_loop().create_future()
 
         def done(_result: Any, why: int) -> None:
@@ -247,7 +249,7 @@ class Roster:
                 raise OutcomeUnknown(f"the change of members was not committed within {CHANGE_SECONDS:g} s") from error
             raise Unavailable("this manager leads but is not ready yet") from error
         finally:
-            # The core may answer a change that nobody waits for any more.
+            # The core may still call back after the caller has stopped waiting.
             outcome.cancel()
 
     async def _settled_or_deposed(self, outcome: "asyncio.Future[None]") -> None:

@@ -1,7 +1,7 @@
-"""When a member writes a snapshot, what follows once it is written, and how one that was received takes effect.
+"""Snapshot scheduling: when to take a snapshot, log compaction afterwards, and installing a received one.
 
-The job that writes (snapshot_job.py) and the restoring of a received one go on in a thread beside the journal's, never
-before it in the same queue.
+Writing (snapshot_job.py) and restoring run in a separate thread from the journal's, so that journal writes never queue
+behind them.
 """
 
 import asyncio
@@ -50,7 +50,7 @@ class Snapshotting:
         self._fail = fail
         self._loop = asyncio.get_running_loop()
         self._beside = ThreadPoolExecutor(1, thread_name_prefix="raft-snapshot")
-        # One that is written takes its time, and a follower waits for what is read.
+        # Reads have a separate thread: writing a snapshot is slow, and a follower is waiting for the read.
         self._readers = ThreadPoolExecutor(1, thread_name_prefix="raft-snapshot-reader")
         self._reading: asyncio.Future[None] | None = None
         self.job = SnapshotJob(
@@ -74,18 +74,18 @@ class Snapshotting:
 
     @property
     def applied_index(self) -> int:
-        """How far the state machine is. Before its first tick the core does not know yet what was restored."""
+        """The state machine's applied index. Before its first tick, the core does not know what was restored."""
         restored = self.job.restored.index if self.job.restored is not None else 0
         return max(int(self._core.raftLastApplied), restored)
 
     # -- writing
 
     def want(self) -> None:
-        """Write one as soon as there is something new to hold."""
+        """Take a snapshot as soon as there is a new applied entry."""
         self._wanted_beyond = self.applied_index
 
     def replace(self, why: Exception) -> None:
-        """Write another one, because the newest cannot be read: who starts with that one would be lost."""
+        """Take another snapshot because the newest is unreadable, and a restart from it would fail."""
         header = self._state.header
         if header is not None and header.index > self._wanted_beyond:
             log.error("raft snapshot cannot be read; another one is written", index=header.index, reason=str(why))
@@ -98,7 +98,7 @@ class Snapshotting:
         grown_by = self._state.journal.bytes - self._state.bytes_at_snapshot
         if self.job.is_running:
             if grown_by >= 2 * self._settings.snapshot_bytes:
-                # It would rest for minutes over a large state, and all that comes meanwhile stays in memory.
+                # A throttled job can take minutes on a large state, while all new entries stay in memory.
                 self.job.hurry()
             return
         applied = self.applied_index
@@ -112,7 +112,7 @@ class Snapshotting:
 
     def _written(self, header: SnapshotHeader) -> None:
         self._state.snapshot_taken(header)
-        # The core cuts its log right after this; the files follow when it has.
+        # The core compacts its log right after this call; remove the segments afterwards.
         self._loop.call_soon(self._remove_segments)
 
     def _remove_segments(self) -> None:
@@ -131,15 +131,15 @@ class Snapshotting:
     # -- sending
 
     def read(self, work: Callable[[], None]) -> None:
-        """Do `work`, which reads a snapshot for a follower, beside the loop, then take a step."""
+        """Run `work`, which reads a snapshot for a follower, in a thread, then wake the engine."""
         self._reading = self._loop.run_in_executor(self._readers, work)
         self._reading.add_done_callback(lambda _: self._wake())
 
     # -- receiving
 
     def install(self, header: SnapshotHeader, writer: SnapshotWriter) -> None:
-        """Bring a received snapshot to the disk and into the state machine, then tell the guard."""
-        # It waits for one of our own that is being written, and this member takes no entries meanwhile.
+        """Persist a received snapshot and restore the state machine from it, then notify the guard."""
+        # The install queues behind any local snapshot in progress, and this member accepts no entries meanwhile.
         self.job.hurry()
         self._installing = self._loop.run_in_executor(self._beside, self._state.restore_received, header, writer)
         self._installing.add_done_callback(lambda done: self._installed(done, header))
@@ -154,7 +154,7 @@ class Snapshotting:
             return
         try:
             done.result()
-            # What the log held is void, the changes of members in it as well.
+            # The old log is discarded, including its configuration changes.
             self._state.journal.begin_at_snapshot(header.before, header.last)
             self._state.snapshot_taken(header)
             self.job.restored = header
@@ -165,15 +165,15 @@ class Snapshotting:
             return
         self._wake()
 
-    # -- the end
+    # -- shutdown
 
     async def until_installed(self) -> None:
-        """Wait for the restoring of a received one that is under way."""
+        """Wait for a snapshot install in progress."""
         if self._installing is not None and not self._installing.done():
             await asyncio.wait({self._installing})
 
     async def settle(self) -> None:
-        """Wait for the writing of one that is under way, without its rests, and for what is read."""
+        """Finish any snapshot in progress, unthrottled, and wait for pending reads."""
         await self.job.settle()
         if self._reading is not None:
             await asyncio.wait({self._reading})

@@ -1,16 +1,16 @@
-"""Whether a member takes part in consensus, and why not once it does not: closed, failed, or removed for good."""
+"""Whether a member participates in consensus and, if not, why: closed, failed, or permanently removed."""
 
 from pyswarm.proto.errors import NodeRemoved, SwarmError, Unavailable
 
 
 class Participation:
     def __init__(self, removed_by: str) -> None:
-        """`removed_by`: the node id of the manager that said this node was removed from the cluster; "" if none has."""
+        """`removed_by`: the node id of the manager that reported this node's removal from the cluster, or ""."""
         self.removal: NodeRemoved | None = _removal(removed_by) if removed_by else None
         self.fault: BaseException | None = None
         self.is_closed = False
         self.is_down = bool(removed_by)
-        """Whether any of the three is so: then nothing is said any more, and nothing accepted."""
+        """Whether it is closed, failed or removed. A member that is down sends and accepts nothing."""
 
     def close(self) -> None:
         self.is_closed = self.is_down = True
@@ -24,7 +24,7 @@ class Participation:
         self.is_down = True
 
     def why_down(self) -> SwarmError:
-        """Return what a caller is told who asks for something now."""
+        """Return the error for callers while this member is down."""
         if self.removal is not None:
             return self.removal
         if self.fault is None:

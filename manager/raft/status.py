@@ -1,8 +1,8 @@
-"""What one member says of itself, and what its group is worth, from what the members say (pure).
+"""Raft status: each member's report, and the group's health derived from the reports (pure).
 
-A report is one member's own view at one moment; only the leader's view of its followers decides whether there is a
-quorum, because a majority that answers an administrator need not reach each other. The engine makes reports, the API
-(manager/api/raft_status.py) collects them from the others.
+A report is one member's view at one time. Only the leader's view of its followers decides whether there is a quorum,
+because managers that all respond to an administrator may still be unable to reach each other. The engine builds
+reports; the API (manager/api/raft_status.py) collects them.
 """
 
 import enum
@@ -20,7 +20,7 @@ class RaftRole(enum.IntEnum):
     FOLLOWER = 2
     CANDIDATE = 3
     JOINING = 4
-    """Not in the group, as far as its own log says: it was not admitted yet, or it was removed."""
+    """Not in the group according to its log: not yet added, or removed."""
 
 
 class PeerReport(Struct, frozen=True, kw_only=True):
@@ -29,7 +29,7 @@ class PeerReport(Struct, frozen=True, kw_only=True):
     raft_id: str
     is_linked: bool
     contact_seconds: float | None = None
-    """How long ago it said anything; None: never since the reporting member started."""
+    """Time since its last message; None if there was none since the reporting member started."""
     match_index: int | None = None
     """It holds all entries up to this one, durably."""
 
@@ -43,9 +43,11 @@ class MemberReport(Struct, frozen=True, kw_only=True):
     term: int
     leader_raft_id: str
     in_reach: tuple[str, ...]
-    """Raft ids, its own included: whom a leader heard within an election timeout, whom another member is linked to."""
+    """Raft ids, including this member's. For a leader, those heard within an election timeout; otherwise,
+    those linked.
+    """
     has_quorum: bool
-    """Whether it leads and a majority is in its reach."""
+    """Whether it is the leader and can reach a majority."""
     commit_index: int
     applied_index: int
     last_index: int
@@ -60,20 +62,20 @@ class Quorum(enum.IntEnum):
     HELD = 1
     """A leader reaches a majority: writes are committed."""
     ELECTING = 2
-    """A majority can be asked, but none of them leads with a majority behind it."""
+    """A majority responds, but none of them is a leader with a quorum."""
     LOST = 3
 
 
 class GroupStanding(Struct, frozen=True, kw_only=True):
-    """One member's row."""
+    """One member's row in the status table."""
 
     member: Member
     report: MemberReport | None
-    """None when it could not be asked."""
+    """None if the member did not respond."""
     lag: int | None
-    """Entries of the leader's log that it does not hold durably; None when nobody knows."""
+    """Entries of the leader's log that it has not persisted; None if unknown."""
     contact_seconds: float | None
-    """How long ago the leader heard it, or the manager that answers if there is no leader; None for that one itself."""
+    """Time since the leader (or, without one, the responding manager) last heard from it; None for that manager."""
 
 
 class GroupStatus(Struct, frozen=True, kw_only=True):
@@ -91,7 +93,7 @@ class GroupStatus(Struct, frozen=True, kw_only=True):
 
 
 def group_status(members: Sequence[Member], reports: Iterable[MemberReport], *, asked: Member) -> GroupStatus:
-    """Return what the group of `members` is worth, from the reports of those that answered `asked` (its own too)."""
+    """Return the group's status, from the reports that the manager `asked` has collected (including its own)."""
     by_id = {report.member.raft_id: report for report in reports}
     leaders = [r for r in by_id.values() if r.role is RaftRole.LEADER and r.has_quorum]
     leader = max(leaders, key=lambda r: r.term, default=None)
@@ -138,7 +140,7 @@ def _lag(
         return longest - report.last_index if report is not None else None
     if member.raft_id == leader.member.raft_id:
         return 0
-    # Both from one report, so taken at one moment: two managers' own words would differ by what was written between.
+    # Take both from the leader's report: reports of two managers would differ by the writes made in between.
     peer = seen.get(member.raft_id)
     if peer is None or peer.match_index is None:
         return None

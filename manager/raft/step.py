@@ -1,8 +1,8 @@
-"""The one step that everything leads to: let the core tick, start the next write, tell who waits. Nothing polls.
+"""The Raft event loop step: tick the core, start the next journal write, and notify waiters. Nothing polls.
 
-Whatever happens (a message, a proposal, a finished write, a timer) wakes it, and many wakes within one turn of the loop
-make one step. The disk is synced in a thread, so heartbeats go on while it is slow; what depends on it waits in the
-guard's gate. Whatever breaks in here stops the member: `fail` is the engine's.
+Every event (a message, a proposal, a finished write, a timer) schedules a step, and events in the same loop iteration
+share one. fsync runs in a thread, so heartbeats continue while the disk is slow; messages that depend on it wait in the
+guard's gate. Any error here stops the member, through the engine's `fail`.
 """
 
 import asyncio
@@ -64,7 +64,7 @@ class EngineStep:
         self.reads = Reads(settings.rules)
         self.board = LeadershipBoard(NO_LEADER)
         self.is_handing_over = False
-        """Nothing more enters the log: another member is to lead."""
+        """While leadership is being transferred, nothing is appended to the log."""
         self._barrier_index = 0
         self._must_tick = True
         self._is_flushing = False
@@ -73,7 +73,9 @@ class EngineStep:
         self._due_at = inf
         """When the timer is to wake this member."""
         self._round_to_confirm = 0
-        """What this leader asked its followers when it had stood still: another one may have been elected meanwhile."""
+        """The heartbeat round that this leader began after a stall, during which another leader may have
+        been elected.
+        """
         self._news: asyncio.TimerHandle | None = None
         self._core: Core
         self._guard: Guard
@@ -95,7 +97,7 @@ class EngineStep:
         self._core, self._guard, self._transport = core, guard, transport
         self._addresses, self._outlook, self._snapshots = addresses, outlook, snapshots
 
-    # -- when
+    # -- scheduling
 
     def begin(self) -> None:
         """Take the first step, and one every half heartbeat from then on."""
@@ -103,12 +105,12 @@ class EngineStep:
         self._keep_time()
 
     def wake(self) -> None:
-        """Take a step once the present callbacks are through; many wakes make one."""
+        """Schedule a full step after the current callbacks. Multiple calls result in one step."""
         self._must_tick = True
         self.plan()
 
     def plan(self) -> None:
-        """As `wake`, for proposals only: they enter the log and leave, all else has been seen to."""
+        """Like `wake`, but without a tick: the step only appends and sends queued proposals."""
         if self._next is None and not self._standing.is_down:
             self._next = self._loop.call_soon(self.take)
 
@@ -120,14 +122,14 @@ class EngineStep:
         self._timer, self._due_at = self._loop.call_later(pause, self._keep_time), now + pause
         self.proposals.expire(now)
         if not self._knows_that_it_leads():
-            self._guard.begin_round()  # what was asked may be lost with its stream
+            self._guard.begin_round()  # the previous round may have been lost with its stream
         self.wake()
 
     def look_at_the_clock(self) -> float:
-        """Return the time, and have it known if this member stood still until now.
+        """Return the current time, and notify the guard if this member was stalled.
 
-        The process may not have run, or the loop was held. What others said meanwhile is not read yet, or was never
-        said, because the whole machine stood still: an election would only make it worse.
+        The process may have been descheduled, or the event loop blocked. Messages from that period are still unread, or
+        were never sent because the whole machine was paused. An election would only make things worse.
         """
         now = self._clock.monotonic()
         late = now - self._due_at
@@ -179,14 +181,16 @@ class EngineStep:
 
     @property
     def _may_tick(self) -> bool:
-        """A member alone commits what it holds, so it must not look while that is not durable. And one that is being
-        given a snapshot must not apply entries any more: the state machine may stand behind them already."""
+        """Whether the core may tick. A sole member commits whatever is in its log, so it must not tick until that is
+        durable. A member that is installing a snapshot must not apply entries: the state machine may already be past
+        them.
+        """
         if self._guard.is_installing:
             return False
         return self._journal.durable_position == self._journal.position or bool(self._core.otherNodes)
 
     def _check_members(self) -> None:
-        """The core and the log must agree about who is a member; whatever made them differ, do not go on."""
+        """Stop this member if the core and the log disagree about the membership."""
         members = self._state.members
         if not members.has_changed() or self._guard.is_virgin:
             return
@@ -199,9 +203,9 @@ class EngineStep:
     # -- proposals in, outcomes out
 
     def proposed(self, payload: bytes, timeout_seconds: float) -> "asyncio.Future[tuple[int, bytes]]":
-        """Have `payload` committed; the caller has seen to it that this member may propose, and awaits the outcome.
+        """Queue `payload` and return a future for its outcome. The caller has checked that this member may propose.
 
-        A caller who gives up cancels it: what was not submitted yet never will be.
+        If the caller cancels the future before submission, the payload is never submitted.
         """
         outcome: asyncio.Future[tuple[int, bytes]] = self._loop.create_future()
         self.proposals.waiting.append(Proposal(payload, outcome, self._clock.monotonic() + timeout_seconds))
@@ -218,9 +222,9 @@ class EngineStep:
         self._core.take_commands()
 
     def _has_majority(self) -> bool:
-        """Whether what enters the log now will be committed, as far as this leader can tell.
+        """Whether this leader can expect a new entry to be committed.
 
-        Else proposals wait: the others are heard again, or this member steps down and refuses what was not proposed.
+        If not, proposals wait until the followers respond again, or until this member steps down and rejects them.
         """
         return self._knows_that_it_leads() and self._outlook.hears_majority()
 
@@ -244,11 +248,11 @@ class EngineStep:
     # -- the disk
 
     def flush(self) -> None:
-        """Write what is staged, unless a write is under way: then it follows that one."""
+        """Write the staged entries. If a write is in flight, they are written after it."""
         if not self._is_flushing and self._journal.is_staged:
             self._is_flushing = True
             staged = self._journal.take()
-            # A leader has others to hear meanwhile; nothing of a follower is more urgent than to acknowledge.
+            # A leader has messages to process meanwhile. A follower has nothing more urgent than its acknowledgement.
             self._disk.append(
                 self._state.wal, staged.content, staged.mark, partial(self._flushed, staged),
                 may_wait=not self._core.is_leader,
@@ -268,14 +272,14 @@ class EngineStep:
             self._guard.durable(self._clock.monotonic())
             self.flush()
             self._transport.flush()
-        except Exception as failure:  # noqa: BLE001 - see `take`
+        except Exception as failure:  # noqa: BLE001 - (placeholder)
             self._fail(failure)
             return
         if self._guard.may_commit or not self._core.otherNodes:
-            # Of its own disk only a leader learns anything, or a member alone.
+            # Local durability can advance the commit index only on a leader or a sole member.
             self.wake()
 
-    # -- who leads
+    # -- leadership
 
     def state_changed(self, new: int) -> None:
         """The core became follower, candidate or leader."""
@@ -294,12 +298,12 @@ class EngineStep:
         return NotLeader(leader=leader.node_id if leader is not None else "")
 
     def give_up(self, why: SwarmError) -> None:
-        """Tell everybody who waits that nothing more will come."""
+        """Fail all pending proposals and reads."""
         self.proposals.leadership_lost("")
         self.reads.refuse(why)
 
     def _tell(self) -> None:
-        """Let everybody know what has become of it: leadership and reads."""
+        """Publish leadership changes, and complete confirmed reads."""
         is_leader = self._core.is_leader
         told = self.board.present
         # A leader that is ready stays so for its term.
@@ -312,7 +316,7 @@ class EngineStep:
             confirmed = self._guard.confirmed_round if is_leader else 0
             self.reads.settle(confirmed=confirmed, applied=self._snapshots.applied_index)
 
-    # -- the news of a commit, where no entry carries it
+    # -- sending the commit index when no new entry carries it
 
     def _plan_news(self) -> None:
         if self._news is None and self._guard.has_news:

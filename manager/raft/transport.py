@@ -1,12 +1,12 @@
-"""Streams between managers: TLS 1.3, both certificates required, one stream in each direction.
+"""Raft transport: mutual TLS 1.3 between managers, with one stream in each direction.
 
-Every member dials every other and only sends on what it dialled; it only receives on what it accepted. The first
-frame says who dials; the certificate must say the same (CN = node id, OU = swarm-manager, O = our cluster), so no
-claimed name is believed. Contexts are fetched for each connection, so renewed certificates are taken up. What is
-sent while there is no link is dropped: consensus asks again. Messages: codec.py; what they mean: guard.py.
+Every member dials every other. It sends only on streams that it dialled and receives only on streams that it accepted.
+The first frame (Hello) names the sender, and the certificate must match (CN = node id, OU = swarm-manager, O = this
+cluster). TLS contexts are fetched per connection, so renewed certificates take effect. Messages sent while there is no
+link are dropped, and Raft retransmits. Message formats are in codec.py, their handling in guard.py.
 
-Nothing is said on a stream that was accepted, with one exception: a manager whose node was removed from the cluster
-is told so. It would go on by its old list of members otherwise, and two of those make a second cluster.
+Nothing is sent on an accepted stream, except a notice to a manager whose node was removed from the cluster. It would
+otherwise keep using its old member list, and two such managers could form a second cluster.
 """
 
 import asyncio
@@ -42,19 +42,19 @@ log = get_logger(__name__)
 
 PROTOCOL = 1
 SEND_BUFFER_BYTES = 32 * 1024 * 1024
-"""A link that is behind by more is cut; consensus asks again on the next one."""
+"""A link with more unsent data is closed; Raft retransmits on the next connection."""
 
 RECEIVE_BYTES = 4096
-"""Room for what is received at once, at the least."""
+"""Minimum size of the receive buffer."""
 
 HANDSHAKE_SECONDS = 5.0
 CONNECT_SECONDS = 3.0
 SILENT_SECONDS = 3
-"""A link whose bytes are not acknowledged for this long is dead, whatever the kernel would still try."""
+"""A link whose data is not acknowledged for this long is considered dead, even if TCP would keep retrying."""
 
 STRANGERS_MAX = 16
 ACCEPT_AGAIN_SECONDS = 0.5
-"""How long nothing is accepted after accepting failed: mostly because no descriptor is left."""
+"""Pause after accept() fails, which usually means that file descriptors are exhausted."""
 
 WAITING_MAX = 100
 """Connections that the kernel keeps until they are accepted."""
@@ -65,7 +65,7 @@ CLOCK_SAMPLE_SECONDS = 1.0
 
 
 CheckTime = Callable[[bytes], None]
-"""Raises PermissionDenied for the certificate of a manager (PEM) that does not count at this time."""
+"""Raises PermissionDenied for a manager certificate (PEM) that is not valid at this time."""
 
 
 def check_system_time(certificate_pem: bytes) -> None:
@@ -73,10 +73,10 @@ def check_system_time(certificate_pem: bytes) -> None:
 
 
 class LinkHandler(Protocol):
-    """What the transport tells; every call on the event loop."""
+    """Callbacks from the transport, all on the event loop."""
 
     def admit(self, member: Member) -> str:
-        """Return why `member`, whose certificate is good, may not talk to us; "" when it may."""
+        """Return the reason for rejecting `member`, whose certificate is valid, or "" to accept it."""
 
     def received(self, member: Member, message: Message) -> None:
         """Raises BadMessage to have the link closed."""
@@ -113,7 +113,7 @@ class TlsTransport:
         check_time: CheckTime = check_system_time,
         clocks: ClockExchange | None = None,
     ) -> None:
-        """`is_removed` tells whether a node's certificates are refused; asked at each new link, in both directions."""
+        """`is_removed` returns whether a node's certificates are blacklisted. It is checked for every new link."""
         self._clocks = clocks
         self._is_removed = is_removed
         self._check_time = check_time
@@ -125,9 +125,9 @@ class TlsTransport:
         self._entropy = entropy
         self._peers: dict[str, _Peer] = {}
         self._unwritten: list[_Peer] = []
-        """Who was sent something in this step of the loop."""
+        """Peers with frames queued in this loop iteration."""
         self._encoded: tuple[Message | ClockSample | None, bytes] = (None, b"")
-        """The last message that was sent in this step, and its frame: a leader tells its followers the same."""
+        """The last message sent in this step, and its frame: a leader often sends all followers the same message."""
         self._strangers: set[str] = set()
         self._accepted: set[_Incoming] = set()
         self._listener: socket.socket | None = None
@@ -135,10 +135,10 @@ class TlsTransport:
         self._group: asyncio.TaskGroup | None = None
         self._is_closed = False
 
-    # -- life
+    # -- lifecycle
 
     async def bind(self) -> None:
-        """Take the port; nothing is accepted before `run`. Raises Unavailable when it is not to be had."""
+        """Bind the port; nothing is accepted before `run`. Raises Unavailable if that fails."""
         host, port = self._listen
         try:
             found = await asyncio.get_running_loop().getaddrinfo(
@@ -190,10 +190,10 @@ class TlsTransport:
                 self.send(raft_id, sample)
 
     def close(self) -> None:
-        """Cut every link at once. May be called again."""
+        """Close every link at once. Idempotent."""
         self._is_closed = True
         if self._accepting is not None:
-            # It closes the listener: the loop watches that until the task has gone.
+            # The task closes the listener, because the event loop polls it until the task has ended.
             self._accepting.cancel()
         elif self._listener is not None:
             self._listener.close()
@@ -210,10 +210,10 @@ class TlsTransport:
             peer.send(message)
 
     def flush(self) -> None:
-        """Write what was sent in this step of the loop; what nobody flushes is written in the next one.
+        """Write the frames queued in this loop iteration. Without an explicit call, this runs in the next one.
 
-        Together and last: a write wakes the other side, which takes the processor from what is still to be done here,
-        and costs more than the frame itself.
+        Writes are batched and done last, because a write wakes the receiver, which then competes for the CPU with the
+        remaining work here. That costs more than the frame itself.
         """
         peers, self._unwritten = self._unwritten, []
         self._encoded = (None, b"")
@@ -280,7 +280,7 @@ class TlsTransport:
                     group.create_task(self._secure(connection), name="raft-handshake")
 
     async def _secure(self, connection: socket.socket) -> None:
-        """Do the handshake of an accepted connection, as its server; `accepted` is called when it is done."""
+        """Perform the server side of the TLS handshake; `accepted` is called when it completes."""
         incoming = _Incoming(self, connection)
         try:
             try:
@@ -298,13 +298,14 @@ class TlsTransport:
             log.warning("connection between managers refused", remote=incoming.remote, reason=_reason(error))
 
     def accepted(self, incoming: "_Incoming", transport: asyncio.Transport) -> NodeIdentity | Removed | None:
-        """Check whose connection it is, by its certificate: return who may go on, the last word to say, or None."""
+        """Authenticate a connection. Return the peer's identity, a removal notice to send, or None to abort."""
         if self._is_closed:
             return None
         try:
             identity, certificate = self._identity(transport)
             if self._is_removed(identity.node_id):
-                # Told also when its certificate has expired, or two of them would make a second cluster after that.
+                # Notify it even if its certificate has expired; otherwise two removed managers could form a second
+                # cluster.
                 reason = f"node {identity.node_id} was removed from the cluster"
                 log.warning("connection between managers refused", remote=incoming.remote, reason=reason)
                 return Removed(identity.node_id)
@@ -342,9 +343,9 @@ class TlsTransport:
             self._clocks.received(sender, hello.clock)
 
     def _check_not_duplicate(self, sender: Member, source: str) -> None:
-        """Hear one machine under a raft id: the one at the member's address, or else the one that was first.
+        """Allow one machine per raft id: the one at the member's address, or else the one that connected first.
 
-        A manager that has moved is heard once its old stream has ended, which keepalives see to within seconds.
+        A manager that has moved is accepted once its old stream has ended, which keepalives ensure within seconds.
         """
         rivals = [
             incoming
@@ -362,7 +363,7 @@ class TlsTransport:
     def receive(self, sender: Member, frame: memoryview) -> None:
         message = decode(frame)
         if isinstance(message, Hello | Removed):
-            raise BadMessage(f"{sender.node_id} says what is not said on a stream under way")
+            raise BadMessage(f"{sender.node_id} sent a handshake frame on an established stream")
         if not isinstance(message, ClockSample):
             self._handler.received(sender, message)
         elif self._clocks is not None:
@@ -373,7 +374,7 @@ class TlsTransport:
         sender = incoming.sender
         if sender is None or sender.raft_id not in self._strangers:
             return
-        # One that has dialled anew is still there: the end of its old stream may be heard of last.
+        # Keep the peer if it has reconnected: its old stream may be reported closed after the new one opens.
         if all(other.sender is None or other.sender.raft_id != sender.raft_id for other in self._accepted):
             self._strangers.discard(sender.raft_id)
             self._remove(sender.raft_id)
@@ -409,8 +410,8 @@ class TlsTransport:
                     if not peer.is_stopped:
                         transport.abort()
             except (OSError, SwarmError, ValueError, OverflowError) as error:
-                # TimeoutError and ssl.SSLError are OSError; what another member gave as its address may be none.
-                # Said once, not at every attempt.
+                # TimeoutError and ssl.SSLError are OSError; an address advertised by a member may be malformed. Each
+                # reason is logged once, not on every attempt.
                 if _reason(error) != told:
                     told = _reason(error)
                     log.warning("manager not reached", node=member.node_id, addr=member.raft_addr, reason=told)
@@ -426,7 +427,7 @@ class TlsTransport:
             raise NodeRemoved(f"node {identity.node_id} was removed from the cluster")
 
     def _identity(self, transport: asyncio.Transport) -> tuple[NodeIdentity, bytes]:
-        """Return who is at the other end, whenever its certificate was valid, and that certificate."""
+        """Return the peer's identity and certificate, without checking the validity period."""
         connection: ssl.SSLObject = transport.get_extra_info("ssl_object")
         certificate = connection.getpeercert(binary_form=True)
         if certificate is None:
@@ -448,7 +449,7 @@ class TlsTransport:
 
 
 class _Peer:
-    """Somebody to dial, and the link to it while there is one."""
+    """A member to dial, and the current link to it, if any."""
 
     def __init__(self, owner: TlsTransport, member: Member) -> None:
         self._owner = owner
@@ -460,7 +461,7 @@ class _Peer:
         self.is_stopped = False
 
     async def rest(self, seconds: float) -> None:
-        """Wait before dialling again; no longer once the other side has dialled here, for then it is there."""
+        """Wait before redialling, but stop early if the peer dials in, which shows that it is up."""
         self._is_there.clear()
         with suppress(TimeoutError):
             async with asyncio.timeout(seconds):
@@ -475,7 +476,7 @@ class _Peer:
     def stop(self) -> None:
         self.is_stopped = True
         if self._transport is not None:
-            # What was said last (a hand-over, a farewell) still goes out.
+            # Flush the last messages, such as a leadership transfer.
             self.write_frames()
             self._transport.close()
         if self._task is not None:
@@ -512,7 +513,7 @@ class _Peer:
 
 
 class _Outgoing(asyncio.Protocol):
-    """A dialled connection; the other side says nothing on it, or one last word."""
+    """A dialled connection. The peer sends nothing on it, except possibly a removal notice."""
 
     def __init__(self) -> None:
         self.lost: asyncio.Future[None] = asyncio.get_running_loop().create_future()
@@ -538,7 +539,7 @@ class _Outgoing(asyncio.Protocol):
 
 
 class _Incoming(asyncio.BufferedProtocol):
-    """An accepted connection, from the end of its handshake on: a greeting, then messages."""
+    """An accepted connection, after the TLS handshake: a Hello, then messages."""
 
     def __init__(self, owner: TlsTransport, connection: socket.socket) -> None:
         self._owner = owner
@@ -566,7 +567,7 @@ class _Incoming(asyncio.BufferedProtocol):
 
     def buffer_updated(self, nbytes: int) -> None:
         if self._identity is None:
-            # Nothing is looked at that comes from who is hung up on.
+            # Ignore data from a peer that is being disconnected.
             return
         try:
             for frame in self._frames.received(nbytes):
@@ -600,7 +601,7 @@ class _Incoming(asyncio.BufferedProtocol):
 
 
 def _keep_lively(connection: socket.socket) -> None:
-    """Let the kernel notice a peer that is gone without a word: a cut cable, a machine that lost power."""
+    """Enable TCP keepalives, to detect a peer that vanishes without closing, such as on power loss."""
     with suppress(OSError):
         connection.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
         connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, 1)

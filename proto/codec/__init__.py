@@ -1,1 +1,1 @@
-"""Pure translations: model <-> protobuf, stack file -> specs, errors <-> gRPC status."""
+"""Pure conversions for the wire: model records <-> protobuf messages, and errors <-> gRPC status."""

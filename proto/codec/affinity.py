@@ -1,8 +1,8 @@
-"""Read affinities between services: `service==cache`, `service!=web@node.labels.zone` (pure).
+"""Parse affinities between services: `service==cache`, `service!=web@node.labels.zone` (pure).
 
-Near to (`==`) or away from (`!=`) the tasks of the services that are called so, or that carry a label
-(`service.labels.tier==db`). Near means on the same node, or behind `@` where a label of the node has the same value.
-Only the syntax is judged here; matching nodes is the scheduler's filter.
+A task is placed near (`==`) or away from (`!=`) the tasks of services with that name or label
+(`service.labels.tier==db`). Near means on the same node or, with `@`, on a node with the same value of that label. Only
+the syntax is validated here; the scheduler's filter matches nodes.
 """
 
 import re
@@ -24,7 +24,7 @@ _REMEDY: Final = (
 
 
 class Affinity(Struct, frozen=True):
-    """`label` is the service's label that has the value, "" for its name; `domain` the node's label, "" the node."""
+    """`label` is the service label to compare, or "" for the name. `domain` is the node label, or "" for the node."""
 
     label: str
     is_near: bool
@@ -34,7 +34,7 @@ class Affinity(Struct, frozen=True):
 
 @lru_cache(maxsize=4096)
 def parse_affinity(text: str) -> Affinity:
-    """Return the affinity; raise `InvalidArgument` saying what is wrong with it."""
+    """Return the affinity. Raises `InvalidArgument` with the reason."""
     rule, at, domain = text.partition("@")
     operator = "==" if "==" in rule else "!="
     subject, found, value = (part.strip() for part in rule.partition(operator))

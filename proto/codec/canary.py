@@ -1,4 +1,4 @@
-"""Canary steps as people write them: `1,25%` (pure)."""
+"""Parse and validate the canary steps of an update, such as `1,25%` (pure)."""
 
 from collections.abc import Iterator, Sequence
 
@@ -9,7 +9,7 @@ REMEDY = "Write numbers of tasks or shares of them, growing: 1,25%."
 
 
 def parse_canary(text: str) -> tuple[str, ...]:
-    """Return the steps in `1,25%`; none for an empty text. What they say is judged with the spec."""
+    """Return the steps in `1,25%`, or none for an empty text. They are validated with the spec."""
     return tuple(step.strip() for step in text.split(",")) if text.strip() else ()
 
 

@@ -1,4 +1,4 @@
-"""The capabilities that specs and settings may name (pure). Their numbers are the runtime's."""
+"""The Linux capability names that specs and settings may use (pure). The runtime maps them to numbers."""
 
 from typing import Final
 
@@ -15,4 +15,4 @@ EVERY_CONTAINERS: Final = frozenset(
     """AUDIT_WRITE CHOWN DAC_OVERRIDE FOWNER FSETID KILL MKNOD NET_BIND_SERVICE NET_RAW SETFCAP SETGID SETPCAP SETUID
     SYS_CHROOT""".split()  # noqa: SIM905
 )
-"""Capabilities for which nobody has to ask."""
+"""The capabilities that every container gets by default."""

@@ -1,7 +1,7 @@
-"""Devices that a node offers by name: specifications of the Container Device Interface, and plain NVIDIA GPUs (pure).
+"""Container Device Interface (CDI) specifications and plain NVIDIA GPUs: the named devices of a node (pure).
 
-The worker counts a node's GPUs by this, and the runtime picks what a container asks for. Reading the files is
-`proto/device_files.py`'s work; putting a device into a container is the runtime's.
+The worker uses this to count a node's GPUs, and the runtime to select the devices that a container requests.
+`proto/device_files.py` reads the files, and the runtime injects the devices.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
@@ -15,7 +15,7 @@ from pyswarm.proto.model.confinement import ALL_DEVICES, CDI, GPU, DeviceRequest
 
 _NVIDIA: Final = f"nvidia.com/{GPU}"
 _EVERY: Final = "all"
-"""What vendors call the device that stands for all of theirs."""
+"""The name that vendors give to the device that stands for all of their devices."""
 _GPU_CAPABILITIES: Final = frozenset({GPU, "nvidia", "compute", "compat32", "graphics", "utility", "video", "display"})
 _INSTALL: Final = (
     "Install the driver on this node and describe its devices: `nvidia-ctk cdi generate --output=/etc/cdi/nvidia.yaml`."
@@ -23,7 +23,7 @@ _INSTALL: Final = (
 
 
 class DeviceNode(Struct, frozen=True, rename="camel"):
-    """What is not said is as the node's file at `host_path`, or else at `path`, has it."""
+    """Unset fields are taken from the node's file at `host_path`, or else at `path`."""
 
     path: str
     host_path: str = ""
@@ -71,7 +71,7 @@ class _Specification(Struct, frozen=True, rename="camel"):
 
 
 class Offered(Struct, frozen=True):
-    """One device by one of its names. `shared` is what any device of its specification needs."""
+    """One device under one of its names. `shared` holds the edits common to all devices of its specification."""
 
     kind: str
     name: str
@@ -90,8 +90,10 @@ def offered_in(document: Any) -> list[Offered]:
 
 
 def plain_nvidia(folder: str, files: Iterable[str], uuids: Mapping[int, str]) -> list[Offered]:
-    """Return the GPUs among the `files` of the node's /dev at `folder`; `uuids` are by their minor numbers. They come
-    without the driver's libraries, which the image has to have."""
+    """Return the GPUs among the `files` of the node's /dev at `folder`. `uuids` are keyed by minor number.
+
+    The driver's libraries are not included; the image must provide them.
+    """
 
     def edits(*names: str) -> Edits:
         return Edits(device_nodes=tuple(DeviceNode(f"/dev/{name}", f"{folder}/{name}") for name in names))
@@ -107,7 +109,7 @@ def plain_nvidia(folder: str, files: Iterable[str], uuids: Mapping[int, str]) ->
 
 
 def gpus_among(offered: Iterable[Offered]) -> dict[str, Offered]:
-    """Return each GPU once, by the name under which it is dealt out: of several, one that is no mere number."""
+    """Return each GPU once, under the name by which it is assigned. A name that is not just a number is preferred."""
     found: dict[object, Offered] = {}
     for device in offered:
         if device.kind.endswith(f"/{GPU}") and device.name != _EVERY:
@@ -118,7 +120,7 @@ def gpus_among(offered: Iterable[Offered]) -> dict[str, Offered]:
 
 
 def chosen(request: DeviceRequest, offered: Sequence[Offered]) -> list[Offered]:
-    """Return the devices that a request is for. Raises FailedPrecondition, in Docker's words."""
+    """Return the devices that match a request. Raises FailedPrecondition with Docker's message."""
     if request.driver == CDI:
         return _named(request.ids, {each.full_name: each for each in offered})
     wanted = set(request.capabilities)

@@ -1,6 +1,6 @@
 """Split a line into words as a shell would (pure).
 
-The same words as `shlex.split` gives, which adds character to character and so takes 12 s for a word of a megabyte.
+The result equals that of `shlex.split`, which appends one character at a time and takes 12 s for a 1 MB word.
 """
 
 import re

@@ -1,7 +1,7 @@
-"""Read placement constraints and preferences: `node.labels.zone==a`, `spread=node.labels.zone` (pure).
+"""Parse placement constraints and preferences: `node.labels.zone==a`, `spread=node.labels.zone` (pure).
 
-Only the syntax and the names are judged here; matching a node is the scheduler's filter. The syntax is
-SwarmKit's (manager/constraint/constraint.go).
+Only the syntax and the keys are validated here; the scheduler's filter matches nodes. The syntax is SwarmKit's
+(manager/constraint/constraint.go).
 """
 
 import re
@@ -52,9 +52,9 @@ class Constraint(Struct, frozen=True):
 
 @lru_cache(maxsize=4096)
 def parse_constraint(text: str) -> Constraint:
-    """Return the constraint; raise `InvalidArgument` saying what is wrong with it.
+    """Return the constraint. Raises `InvalidArgument` with the reason.
 
-    Cached: the scheduler reads the same few constraints for every node and task.
+    Cached, because the scheduler parses the same few constraints for every node and task.
     """
     # The operator that comes first counts: a value may contain the other one only behind it.
     positions = [(at, op) for op in ("==", "!=") if (at := text.find(op)) >= 0]
@@ -83,7 +83,7 @@ def parse_preference(text: str) -> str:
 
 
 def over_labels(keys: Iterable[str]) -> tuple[str, ...]:
-    """Return preferences without those to spread over the nodes themselves: that comes after all labels anyway."""
+    """Drop the preferences that spread over nodes: the scheduler does that after all labels anyway."""
     return tuple(key for key in keys if key.strip().lower() not in ("node.id", "node.hostname"))
 
 

@@ -1,4 +1,4 @@
-"""What people call a container, in every room alike (pure)."""
+"""The display name of a container, the same in every component (pure)."""
 
 from typing import TYPE_CHECKING, Final
 

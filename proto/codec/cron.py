@@ -1,7 +1,7 @@
-"""Read cron schedules: five fields in a time zone, and the moments they name (pure).
+"""Parse cron schedules (five fields and a time zone) and compute their run times (pure).
 
-The fields and their meaning on days when clocks change are those of Debian's cron: a job at a time that is left out
-runs right after the gap, one at a time that comes twice runs once.
+The fields and the handling of daylight saving time follow Debian's cron: a job at a skipped time runs right after the
+gap, and a job at a repeated time runs once.
 """
 
 from datetime import datetime
@@ -24,12 +24,12 @@ _SHORT: Final = {
     "@yearly": "0 0 1 1 *",
     "@annually": "0 0 1 1 *",
 }
-"""What crontab(5) calls these fields. `@reboot` is missing: a cluster does not boot."""
+"""The shorthands of crontab(5). `@reboot` is missing because a cluster does not boot."""
 _REMEDY: Final = 'Write five fields: minute hour day-of-month month day-of-week, for example "30 3 * * MON-FRI".'
 
 
 def check_schedule(schedule: CronSchedule) -> None:
-    """Raise `InvalidArgument` for an expression or a time zone that cannot be read, or that names no moment at all."""
+    """Raise `InvalidArgument` for an invalid expression or time zone, or a schedule that never fires."""
     zone = _zone(schedule.time_zone)
     expression = schedule.expression
     count = len(_fields(schedule).split())
@@ -40,17 +40,17 @@ def check_schedule(schedule: CronSchedule) -> None:
     except CronSimError as error:
         raise InvalidArgument(f"schedule {expression!r}: {str(error).lower()}", remedy=_REMEDY) from error
     except StopIteration as error:
-        raise InvalidArgument(f"schedule {expression!r} names no moment", remedy=_REMEDY) from error
+        raise InvalidArgument(f"schedule {expression!r} never fires", remedy=_REMEDY) from error
 
 
 def next_moment(schedule: CronSchedule, after: float) -> float:
-    """Return the first moment of a valid schedule after another, in seconds since the epoch."""
+    """Return the first run time of a valid schedule after `after`, in seconds since the epoch."""
     start = datetime.fromtimestamp(int(after), _zone(schedule.time_zone))
     return next(CronSim(_fields(schedule), start)).timestamp()
 
 
 def last_moment(schedule: CronSchedule, until: float) -> float:
-    """Return the last moment of a valid schedule that is not after another, 0 when there was none."""
+    """Return the last run time of a valid schedule up to `until`, or 0 if there was none."""
     start = datetime.fromtimestamp(int(until) + 1, _zone(schedule.time_zone))
     return next((m.timestamp() for m in CronSim(_fields(schedule), start, reverse=True)), 0.0)
 

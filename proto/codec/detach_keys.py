@@ -1,4 +1,4 @@
-"""The keys by which somebody at a terminal lets go of a container, which goes on."""
+"""Parse and detect the key sequence that detaches a terminal from a container and leaves it running."""
 
 from pyswarm.proto.errors import InvalidArgument
 
@@ -20,14 +20,14 @@ def parse_keys(text: str) -> bytes:
 
 
 class DetachKeys:
-    """Finds the keys in what is typed, wherever it is cut. What may be their beginning is kept until it is not."""
+    """Detects the sequence across chunks of input. Bytes that may begin it are held back until they do not match."""
 
     def __init__(self, keys: bytes) -> None:
         self._keys = keys
         self._held = b""
 
     def pass_on(self, typed: bytes) -> tuple[bytes, bool]:
-        """Return (what the program shall get, whether the keys were typed: the rest is not for it)."""
+        """Return the input to forward, and whether the sequence was typed. Input after the sequence is dropped."""
         text = self._held + typed
         before, found, _ = text.partition(self._keys)
         if found:

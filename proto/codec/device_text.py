@@ -1,6 +1,6 @@
-"""Devices as people write them: `--device`, `--gpus`, `--device-cgroup-rule`, `--device-read-bps` (pure).
+"""Parse device options: `--device`, `--gpus`, `--device-cgroup-rule`, `--device-read-bps` (pure).
 
-Flags, stack files and Docker's JSON take the same forms. Whether a node has such a device is the runtime's to say.
+Flags, stack files and Docker's JSON use the same syntax. The runtime checks whether the node has the device.
 """
 
 import csv
@@ -104,14 +104,14 @@ def parse_count(text: str) -> int:
 
 
 def request_text(request: DeviceRequest) -> str:
-    """Return a request in few words, for people."""
+    """Return a short description of a request for display."""
     if request.ids:
         return ",".join(request.ids)
     return "all" if request.count == ALL_DEVICES else str(request.count)
 
 
 def merged_limits(limits: Iterable[DeviceLimits]) -> tuple[DeviceLimits, ...]:
-    """Return one record for each block device; of two values for the same thing the later counts."""
+    """Return one record per block device. If a limit is given twice, the later value wins."""
     found: dict[str, DeviceLimits] = {}
     for new in limits:
         old = found.get(new.path, new)

@@ -1,4 +1,4 @@
-"""Files of environment variables, as `--env-file` and `env_file:` name them (pure)."""
+"""Parse environment files, as given to `--env-file` and `env_file:` (pure)."""
 
 from pyswarm.proto.errors import InvalidArgument
 

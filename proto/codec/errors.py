@@ -1,9 +1,9 @@
-"""Carry a `SwarmError` over gRPC and make the same class again on the other side (pure).
+"""Convert a `SwarmError` to a gRPC status and back to the same class (pure).
 
-Statuses are plain numbers here (google/rpc/code.proto), so that this module needs no gRPC: the interceptors
-of `proto/rpc` translate. Metadata carries what a status cannot: our stable code, the remedy, and the few
-fields of particular errors. Keys that end in `-bin` hold UTF-8 bytes, because other metadata is ASCII only.
-A peer newer than us may send a code we do not know: the error then becomes the base class of its status.
+Statuses are plain numbers here (google/rpc/code.proto), so this module does not import gRPC; the interceptors in
+`proto/rpc` translate them. Metadata carries what a status cannot: the stable error code, the remedy, and a few fields
+of particular errors. Keys that end in `-bin` hold UTF-8 bytes, because other metadata is ASCII only. An unknown code
+from a newer peer becomes the base class of its status.
 """
 
 from collections.abc import Iterator, Mapping
@@ -32,7 +32,7 @@ LEADER_KEY: Final = "pyswarm-leader"
 NODE_CONDITION_KEY: Final = "pyswarm-node-condition"
 
 UNAUTHENTICATED: Final = 16
-"""A caller without an identity; reaches people as `PermissionDenied`."""
+"""A caller without an identity; reported to the user as `PermissionDenied`."""
 
 CANCELLED: Final = 1
 DEADLINE_EXCEEDED: Final = 4
@@ -63,8 +63,9 @@ _CLASS_OF_STATUS: Final[Mapping[int, type[SwarmError]]] = {
 
 MESSAGE_BYTES_MAX: Final = 4000
 REMEDY_BYTES_MAX: Final = 2000
-"""As they are sent: all metadata of an answer together must stay below gRPC's 8 KiB, or the status is lost at random.
-A message has three bytes for each byte outside of ASCII, a remedy four for three."""
+"""Encoded sizes. All metadata of a response must stay below gRPC's 8 KiB, or the status is lost at random. A message
+needs three bytes for each non-ASCII byte, and a remedy four bytes for every three.
+"""
 
 
 def to_status(error: SwarmError) -> tuple[int, str, tuple[tuple[str, str | bytes], ...]]:
@@ -85,7 +86,7 @@ def from_status(code: int, details: str, metadata: Mapping[str, str | bytes]) ->
     if cls is None:
         cls = _CLASS_OF_STATUS.get(code, Internal)
     message = details or f"the peer answered with status {code} and no message"
-    # A remedy belongs to what happened there; without one, the class's own is the best there is.
+    # Prefer the peer's remedy; without one, the class's default applies.
     remedy = _text(metadata[REMEDY_KEY]) if REMEDY_KEY in metadata else None
     if issubclass(cls, NotLeader):
         return cls(message, leader=_text(metadata.get(LEADER_KEY, "")), remedy=remedy)
@@ -97,7 +98,7 @@ def from_status(code: int, details: str, metadata: Mapping[str, str | bytes]) ->
 
 @cache
 def _classes() -> dict[str, type[SwarmError]]:
-    """Return the error classes of the protocol by code; those that rooms derive travel under the code they inherit."""
+    """Return the protocol's error classes by code. Subclasses in other packages are sent with their inherited code."""
     return {cls.code: cls for cls in _descendants(SwarmError) if cls.__module__ == SwarmError.__module__}
 
 
@@ -112,7 +113,7 @@ def _text(value: str | bytes) -> str:
 
 
 def _shorten(text: str, most: int, *, outside_ascii: int = 1) -> str:
-    """Return as much of the text as is at most so many bytes long, where some bytes count as more."""
+    """Truncate the text to at most `most` encoded bytes. An escaped byte counts as `outside_ascii` bytes."""
     sizes = accumulate(1 if " " <= c <= "~" and c != "%" else outside_ascii * len(c.encode()) for c in text)
     fits = sum(1 for _ in takewhile(lambda size: size <= most - 3 * outside_ascii, sizes))
     return text if fits == len(text) else f"{text[:fits]}…"

@@ -1,7 +1,8 @@
-"""Read and write generic resources: `gpu=2`, `gpu=GPU-7a1c`, as Docker's command line spells them (pure).
+"""Parse and format generic resources in Docker's syntax: `gpu=2`, `gpu=GPU-7a1c` (pure).
 
-A number after the equals sign counts pieces; a word names one. A node says which pieces it has; a service reserves a
-number of a kind and is told which ones it got. The pieces are counted, not fenced off; but see gpu_shares.py.
+A number after the equals sign counts units, and a word names one. A node lists the units that it has; a service
+reserves a number of one kind, and its tasks learn which they got. Units are only counted, not isolated; but see
+gpu_shares.py.
 """
 
 import re
@@ -22,29 +23,29 @@ def parse_reservation(text: str) -> GenericResource:
     kind, count = _parts(text)
     if not count.isdigit():
         raise InvalidArgument(
-            f"generic resource {text!r}: {count!r} is not a number of pieces",
-            remedy="A service reserves a number: gpu=2. Which pieces it gets is chosen where it runs.",
+            f"generic resource {text!r}: {count!r} is not a number of units",
+            remedy="A service reserves a number: gpu=2. Which units it gets is chosen where it runs.",
         )
     return _counted(text, kind, count)
 
 
 def parse_inventory(texts: Iterable[str]) -> tuple[GenericResource, ...]:
-    """Return what a node has, from texts as `gpu=GPU-7a1c` and `licence=3`. Raises InvalidArgument.
+    """Return a node's resources from texts such as `gpu=GPU-7a1c` and `licence=3`. Raises InvalidArgument.
 
-    A kind is either named or counted: with both, nobody could tell what a task has got.
+    A kind is either named or counted: with both, it would be unclear what a task was assigned.
     """
     found: dict[tuple[str, str], GenericResource] = {}
     for text in texts:
         kind, value = _parts(text)
         resource = _counted(text, kind, value) if value.isdigit() else GenericResource(kind, name=value)
         if (kind, resource.name) in found:
-            raise InvalidArgument(f"generic resource {text!r} is listed twice", remedy="List every piece once.")
+            raise InvalidArgument(f"generic resource {text!r} is listed twice", remedy="List every unit once.")
         found[kind, resource.name] = resource
     for kind in {kind for kind, _ in found}:
         if len({bool(name) for other, name in found if other == kind}) > 1:
             raise InvalidArgument(
                 f"generic resource {kind} is both named and counted",
-                remedy="Name every piece of a kind, or count them.",
+                remedy="Name every unit of a kind, or count them.",
             )
     return tuple(found[key] for key in sorted(found))
 
@@ -64,5 +65,5 @@ def _parts(text: str) -> tuple[str, str]:
 def _counted(text: str, kind: str, count: str) -> GenericResource:
     number = whole_number(count, most=_COUNT_MAX)
     if not number:
-        raise InvalidArgument(f"generic resource {text!r}: no such number", remedy=f"Give 1 to {_COUNT_MAX} pieces.")
+        raise InvalidArgument(f"generic resource {text!r}: no such number", remedy=f"Give 1 to {_COUNT_MAX} units.")
     return GenericResource(kind, number)

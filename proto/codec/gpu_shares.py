@@ -1,7 +1,7 @@
-"""GPUs of which each task gets its own: a request for a number of them is also a reservation of as many (pure).
+"""Exclusive GPUs for tasks: a request for a number of GPUs also reserves that many (pure).
 
-The scheduler deals out generic resources by name, and the agent asks the runtime for exactly those. Requests for all
-GPUs, or for certain ones, reserve nothing: tasks on a node share them.
+The scheduler assigns generic resources by name, and the agent requests exactly those from the runtime. Requests for all
+GPUs, or for specific ones, reserve nothing: the tasks on a node share them.
 """
 
 from collections.abc import Iterable, Iterator
@@ -20,7 +20,7 @@ def gpus_counted(confinement: Confinement | None) -> int:
 
 
 def with_gpus_reserved(task: TaskSpec, *, before: int = 0) -> TaskSpec:
-    """Return the task with as many GPUs reserved as it asks for, which were `before` until now."""
+    """Return the task with as many GPUs reserved as it requests. `before` is the number that it requested so far."""
     count, reserved = gpus_counted(task.container_spec.confinement), task.resources.reservations
     if not count and not before:
         return task
@@ -30,7 +30,7 @@ def with_gpus_reserved(task: TaskSpec, *, before: int = 0) -> TaskSpec:
 
 
 def with_gpus_named(confinement: Confinement, assigned: Iterable[GenericResource]) -> Confinement:
-    """Return a task's confinement with the names of the GPUs that it was given in the place of their number."""
+    """Return a task's confinement with the GPU count replaced by the names of the assigned GPUs."""
     names = (piece.name for piece in assigned if piece.kind == GPU and piece.name)
     requests = tuple(
         replace(request, count=0, ids=tuple(islice(names, request.count))) if request.count > 0 else request
@@ -40,7 +40,7 @@ def with_gpus_named(confinement: Confinement, assigned: Iterable[GenericResource
 
 
 def task_problems(task: TaskSpec) -> Iterator[Problem]:
-    """Yield what a container of one's own may ask for and a task may not."""
+    """Yield the settings that are allowed for a standalone container but not for a task."""
     wanted = task.container_spec.confinement or Confinement()
     reserved = sum(need.count for need in task.resources.reservations.generic if need.kind == GPU)
     if (count := gpus_counted(wanted)) > reserved:

@@ -1,11 +1,11 @@
-"""Moments and sizes in the words Docker uses."""
+"""Human-readable durations and sizes, worded as Docker prints them."""
 
 _MINUTE, _HOUR = 60, 3600
 _DAY_HOURS, _WEEK_HOURS, _MONTH_HOURS, _YEAR_HOURS = 24, 7 * 24, 30 * 24, 365 * 24
 
 
 def length(seconds: float) -> str:
-    """Return a length of time roughly: `About a minute`, `3 hours`."""
+    """Return an approximate duration: `About a minute`, `3 hours`."""
     whole = int(seconds)
     if whole < 1:
         return "Less than a second"
@@ -33,7 +33,7 @@ def length(seconds: float) -> str:
 
 
 def ago(moment: float, now: float) -> str:
-    """Return how long before `now` it was; a clock that runs ahead counts as now."""
+    """Return how long before `now` the timestamp was. One in the future counts as now."""
     return f"{length(max(0.0, now - moment))} ago"
 
 

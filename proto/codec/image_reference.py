@@ -1,7 +1,7 @@
-"""Read an image reference as people type it, and say what is wrong with one that is none (pure).
+"""Parse and normalize image references, with specific errors for invalid ones (pure).
 
-The grammar is that of the OCI distribution project, with Docker's shorthands: no registry means
-docker.io, a bare name there means `library/NAME`, and neither tag nor digest means `:latest`.
+The grammar is that of the OCI distribution project, with Docker's shorthands: no registry means docker.io, a bare name
+there means `library/NAME`, and neither tag nor digest means `:latest`.
 """
 
 import re
@@ -45,7 +45,7 @@ class ImageReference(Struct, frozen=True):
 
     @property
     def familiar(self) -> str:
-        """Return it as people write it, without docker.io/library."""
+        """Return the short form that users write, without docker.io/library."""
         repository = self.name
         if self.registry == DEFAULT_REGISTRY:
             repository = self.repository.removeprefix("library/") if self._is_official else self.repository
@@ -64,12 +64,12 @@ class ImageReference(Struct, frozen=True):
 
 
 def login_key(registry: str) -> str:
-    """Return what Docker's `config.json` calls a registry: its own goes by an address from long ago."""
+    """Return a registry's key in Docker's `config.json`, where Docker Hub has a legacy URL."""
     return "https://index.docker.io/v1/" if registry == DEFAULT_REGISTRY else registry
 
 
 def parse_reference(text: str) -> ImageReference:
-    """Return the normalised reference; raise `InvalidReference` saying which part is wrong."""
+    """Return the normalised reference. Raises `InvalidReference`, which names the invalid part."""
     if not text:
         raise InvalidReference("the image reference is empty")
     if len(text) > _REFERENCE_CHARACTERS_MAX:
@@ -102,18 +102,18 @@ def parse_reference(text: str) -> ImageReference:
 
 
 def pinned(text: str, digest: str) -> str:
-    """Return the reference with the digest that its tag stands for, as people write it. Raises InvalidReference."""
+    """Return the familiar form of the reference, pinned to `digest`. Raises InvalidReference."""
     return replace(parse_reference(text), digest=digest).familiar
 
 
 def is_pinned_from(pinned_text: str, text: str) -> bool:
-    """Whether the one is the other with a digest. Raises InvalidReference."""
+    """Whether `pinned_text` is `text` with a digest added. Raises InvalidReference."""
     pinned_reference, reference = parse_reference(pinned_text), parse_reference(text)
     return bool(pinned_reference.digest) and replace(pinned_reference, digest="") == reference
 
 
 def without_digest(text: str) -> str:
-    """Return a reference as it is shown in lists: the tag tells people more. One without a tag stays whole."""
+    """Return a reference as lists show it: without the digest, unless it has no tag."""
     name, _, digest = text.partition("@")
     return name if digest and ":" in name.rpartition("/")[2] else text
 
@@ -156,7 +156,7 @@ def _check_repository(text: str, registry: str, repository: str) -> None:
 
 
 def registry_at(registry: str) -> str:
-    """Return which registry is meant: people give its address as they have it."""
+    """Return the registry host in an address, which may have a scheme and a path."""
     host = registry.partition("://")[2] or registry
     host = host.partition("/")[0]
     return DEFAULT_REGISTRY if host in ("index.docker.io", "registry-1.docker.io") else host

@@ -1,6 +1,7 @@
-"""What a node's kernel may be unable to do for a container that then runs all the same, and Docker's warnings (pure).
+"""Container settings that a node's kernel may not support, and Docker's warnings for them (pure).
 
-The runtime tells its `lacks` with its version, and leaves those settings out. All else that cannot be done is refused.
+The runtime reports its `lacks` with its version, and runs the container without those settings. Any other unsupported
+setting is an error.
 """
 
 from collections.abc import Collection
@@ -14,13 +15,13 @@ from pyswarm.proto.model.resources import Resources
 SWAP, SWAPPINESS, OOM_KILL_DISABLE = "swap", "swappiness", "oom-kill-disable"
 BLKIO_WEIGHT, BLKIO_RATES = "blkio-weight", "blkio-rates"
 REAL_TIME, CPUSET = "real-time", "cpuset"
-"""Without these two a container that asks for them is refused."""
+"""A container that requests one of these two is rejected if the kernel lacks it."""
 
 _UNMOUNTED: Final = "or the cgroup is not mounted"
 
 
 def warnings_of(tuning: Tuning | None, limits: Resources, lacks: Collection[str]) -> list[str]:
-    """Return what Docker tells whoever creates or updates such a container."""
+    """Return the warnings that Docker gives when such a container is created or updated."""
     tuning = tuning or Tuning()
     kept = without_lacking(tuning, lacks)
     told = (

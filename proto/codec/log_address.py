@@ -1,4 +1,4 @@
-"""Where a log driver sends to, as its options have it: `udp://10.0.0.9:12201` (pure)."""
+"""Parse the destination address of a log driver: `udp://10.0.0.9:12201` (pure)."""
 
 from collections.abc import Collection
 from dataclasses import dataclass

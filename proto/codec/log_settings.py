@@ -1,7 +1,7 @@
-"""Log drivers and their options, from Docker's words to settings (pure).
+"""Parse and validate Docker's log drivers and their options (pure).
 
-Shared by whoever judges a service before it is written and by the runtime that carries it out, so that both know the
-same drivers, options and defaults. What an option means to a driver is the runtime's business.
+Service validation and the runtime share this, so that both know the same drivers, options and defaults. The runtime
+implements the drivers.
 """
 
 from collections.abc import Callable, Iterator, Mapping
@@ -24,12 +24,12 @@ FLUENTD: Final = "fluentd"
 NONE: Final = "none"
 
 READABLE: Final = frozenset({JSON_FILE, LOCAL})
-"""Drivers whose logs can be read again; those of the others are where they went."""
+"""Drivers whose logs can be read back. The others only forward them."""
 
 _COMMON = frozenset({"mode", "max-buffer-size", "tag"})
 _GELF_PATIENCE = frozenset({"gelf-tcp-max-reconnect", "gelf-tcp-reconnect-delay"})
 _FLUENTD_PATIENCE = frozenset({"fluentd-max-retries", "fluentd-retry-wait", "fluentd-write-timeout"})
-"""How often and when to try again: here it is once a second, for as long as the container lives, with any driver."""
+"""Retry options are accepted but ignored: every driver retries once a second for as long as the container runs."""
 _OPTIONS: Final[Mapping[str, frozenset[str]]] = {
     JSON_FILE: _COMMON | {"max-size", "max-file", "compress", "labels", "env"},
     LOCAL: _COMMON | {"max-size", "max-file", "compress"},
@@ -49,7 +49,7 @@ LOG_DRIVERS: Final = tuple(_OPTIONS)
 
 MIB: Final = 1024 * 1024
 _FILES: Final = {LOCAL: (20 * MIB, 5)}
-"""Largest file and number of files, where Docker limits them by itself; json-file is limited here, too."""
+"""Maximum file size and number of files where Docker has default limits. pyswarm limits json-file too."""
 _DEFAULT_FILES: Final = (10 * MIB, 3)
 
 FACILITIES: Final = (
@@ -68,10 +68,10 @@ _FLUENTD_PORT = 24224
 
 @dataclass(frozen=True)
 class LogSettings:
-    """`largest_file_bytes` 0 is no limit; `facility` a syslog number; `address` None the machine's own syslog.
+    """`largest_file_bytes` 0 means no limit, `facility` is a syslog number, and `address` None is the local syslog.
 
-    `packs_full_files`: those that are full are compressed.
-    `may_be_absent`: a container starts although nobody answers, and what it says waits until somebody does.
+    `packs_full_files`: rotated files are compressed. `may_be_absent`: the container starts even if the destination is
+    down, and its output is buffered until the destination is up.
     """
 
     driver: str = JSON_FILE
@@ -122,7 +122,7 @@ def log_driver_problems(wanted: LogDriver) -> Iterator[Problem]:
 
 
 def log_settings(wanted: LogDriver) -> LogSettings:
-    """Return what a log driver's options say. Raises InvalidArgument with the first thing that is wrong."""
+    """Return the settings for a log driver's options. Raises InvalidArgument for the first invalid one."""
     for problem in log_driver_problems(wanted):
         raise InvalidArgument(problem.message, remedy=problem.remedy)
     driver, options = wanted.name or JSON_FILE, wanted.options
@@ -209,7 +209,7 @@ def _gelf_address(text: str) -> LogAddress:
 
 
 def _fluentd_address(text: str) -> LogAddress:
-    """Docker's usual spelling is HOST:PORT alone."""
+    """Docker usually takes HOST:PORT without a scheme."""
     whole = text if "://" in text else f"tcp://{text}"
     return parse_address(whole, of="a fluentd", kinds=("tcp", "unix"), port=_FLUENTD_PORT)
 

@@ -1,14 +1,13 @@
-"""Translate between frozen records and protobuf messages, both ways, exactly (pure).
+"""Convert losslessly between frozen model records and protobuf messages (pure).
 
     to_message(service, types_pb2.Service)        from_message(message, Service)
 
-Driven by names and annotations: a record's field and the message's field of the same name hold the same
-thing. The plan for a pair of classes is made once and kept; making it fails when the two do not match, and
-a test makes it for every record of the model.
+Fields are matched by name and checked against their annotations. The converter for a pair of classes is built once and
+cached. Building it fails if the two do not match, and a test builds it for every record of the model.
 
-Defaults: a message that is set is taken verbatim, so a 0 in it is a 0 even where the model's default is
-another number; a sub-message that is not set means the model's default (None where the record allows it).
-`to_message` therefore sets every sub-message.
+Defaults: a message that is set is taken verbatim, so a 0 in it is a 0 even where the model's default is another number.
+A sub-message that is not set means the model's default (None where the record allows it). `to_message` therefore sets
+every sub-message.
 """
 
 from collections.abc import Callable, Mapping
@@ -42,7 +41,7 @@ NOT_SENT: Final[Mapping[type[Struct], frozenset[str]]] = {
 """Fields that stay in the store: `to_message` leaves them out, `from_message` gives them their default."""
 
 NOT_UNDERSTOOD: Final = "asks for something that this version does not know"
-"""Every release says it in these words."""
+"""Must not change: every release uses this exact text."""
 
 _Encoder = Callable[[Any], Any]
 _Decoder = Callable[[Any], Any]
@@ -83,12 +82,12 @@ def from_message(message: Message, record_class: type[R]) -> R:
 
 
 def check_understood(wish: Message) -> None:
-    """Refuse a wish that this version would carry out only in part. What is observed may hold more than we know.
+    """Reject a request that this version would carry out only in part. Status reports may have unknown fields.
 
-    A member that a later version adds is not sent where it is not used, because its default is zero, empty or None.
+    A field that a later version adds is not sent while unused, because its default is zero, empty or None.
 
     Raises:
-        InvalidArgument: it has members that this version does not know.
+        InvalidArgument: the request has fields that this version does not know.
     """
     size = wish.ByteSize()
     wish.DiscardUnknownFields()
@@ -141,7 +140,7 @@ def _check_type(what: str, annotation: Any, field: Any) -> None:
         raise TypeError(f"{what}: only one of the two is repeated")
     optional = origin is UnionType
     if optional and not field.has_presence:
-        raise TypeError(f"{what}: None cannot be told from a default in the message")
+        raise TypeError(f"{what}: None cannot be distinguished from a default in the message")
     _check_single(what, args[0] if origin is tuple else _without_none(annotation) if optional else annotation, field)
 
 

@@ -30,7 +30,7 @@ class Scope(Enum):
 
 
 class Claim(NamedTuple):
-    """Write access to the storage `key`, or to its directory `subpath`. `label` names the storage for people."""
+    """Write access to the storage `key`, or to its directory `subpath`. `label` names the storage in messages."""
 
     key: str
     scope: Scope
@@ -47,7 +47,7 @@ class Claim(NamedTuple):
 class Writer(NamedTuple):
     """A task or container that writes storage. `service` is a name, so that it outlives `service rm`.
 
-    `is_stopping`: it was told to stop. `is_removed`: and its slot or its whole service is gone.
+    `is_stopping`: it was asked to stop. `is_removed`: in addition, its slot or its whole service is gone.
     """
 
     id: str

@@ -1,11 +1,11 @@
-"""Where in a container nothing may be mounted (pure)."""
+"""The paths in a container that a mount must not cover: /proc, /dev and /sys (pure)."""
 
 
 def is_kernels_place(target: str, *, is_bind: bool, is_privileged: bool = False) -> bool:
-    """Whether the container's own view of the kernel is at `target`, which no mount may take the place of.
+    """Whether `target` is one of the container's kernel file systems, which a mount must not replace.
 
-    The machine's /sys may, over the container's: what watches a machine looks for it there, and would see no less of it
-    at any other place. So may its /dev, for who has all devices anyway.
+    The host's /sys may be bound over the container's: monitoring tools expect it there, and would see just as much at
+    any other path. The host's /dev may be bound in a privileged container, which has all devices anyway.
     """
     if target == "/dev" and is_bind and is_privileged:
         return False

@@ -1,6 +1,6 @@
-"""Mounts as `docker run` and its JSON write them: `-v SOURCE:TARGET:OPTIONS`, `--tmpfs TARGET:OPTIONS` (pure).
+"""Parse the mount syntax of `docker run` and its JSON: `-v SOURCE:TARGET:OPTIONS`, `--tmpfs TARGET:OPTIONS` (pure).
 
-Errors have Docker's words. Whether the mounts of a container go together is validate_container.py's to say.
+Errors use Docker's messages. validate_container.py checks a container's mounts as a whole.
 """
 
 import re
@@ -18,7 +18,9 @@ PROPAGATIONS: Final = ("rprivate", "private", "rslave", "slave", "rshared", "sha
 _MODES: Final = (
     ("ro", "rw"), ("z", "Z"), PROPAGATIONS, ("nocopy",), ("consistent", "cached", "delegated"),
 )  # fmt: skip
-"""Of each group one may be given. Those for SELinux and for desktops have no effect, as in Docker on such a node."""
+"""At most one of each group may be given. The SELinux and Docker Desktop modes have no effect, as in Docker without
+them.
+"""
 _FORM: Final = "Write [SOURCE:]/path/in/container[:OPTIONS]."
 
 _TMPFS_FLAGS: Final = frozenset(

@@ -1,4 +1,4 @@
-"""The IPv6 address that goes with an IPv4 address of a network (pure): managers hand out only the latter."""
+"""Derive an endpoint's IPv6 address from its IPv4 address (pure). Managers allocate only the latter."""
 
 from functools import lru_cache
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network
@@ -7,7 +7,7 @@ NETWORKS_KEPT = 1_024
 
 
 def twin_of(address: str, *, subnet: str, subnet6: str) -> str:
-    """Return the address that lies as far from the beginning of `subnet6` as `address` does from that of `subnet`."""
+    """Return the address at the same offset in `subnet6` as `address` has in `subnet`."""
     return str(IPv6Address(int(IPv4Address(address)) + _distance(subnet, subnet6)))
 
 

@@ -1,4 +1,4 @@
-"""What services, nodes and stacks may be called: SwarmKit's rule for a component of a DNS name, with underscores."""
+"""Valid names of services, nodes and stacks: SwarmKit's rule for a DNS name component, with underscores."""
 
 import re
 from typing import Final

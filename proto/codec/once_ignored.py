@@ -1,7 +1,7 @@
-"""Keys of a service that `docker stack deploy` and our first release pass over with a warning (pure).
+"""Service keys that `docker stack deploy` and pyswarm's first release ignore with a warning (pure).
 
-Files that have them run there, and must not come to a standstill here: such a key is carried out where a node allows
-it, and else left out with a warning (docs/decisions/090-what-services-may-have.md).
+Files with these keys deploy there, so they must not get stuck here: such a key is applied where a node allows it, and
+otherwise dropped with a warning (docs/decisions/090-what-services-may-have.md).
 """
 
 from collections.abc import Iterable
@@ -21,19 +21,19 @@ _MEMBERS: Final = {
     "pid": ("pid_namespace",),
     "security_opt": ("seccomp", "apparmor", "own_paths"),
 }
-"""Of `Confinement`, by key."""
+"""The fields of `Confinement` that each key sets."""
 KEYS: Final = (*_MEMBERS, "no-new-privileges", "domainname", "cgroup_parent", "create_host_path")
 _NOTHING: Final = ContainerSpec()
 
 
 def parts_of(container: ContainerSpec) -> dict[str, ContainerSpec]:
-    """Return for each such key that a container uses a container that has nothing else."""
+    """Return, for each such key that the container uses, a spec with only that key set."""
     parts = {key: _copied(key, container, _NOTHING) for key in KEYS}
     return {key: part for key, part in parts.items() if part != _NOTHING}
 
 
 def without(container: ContainerSpec, keys: Iterable[str]) -> ContainerSpec:
-    """Return the container as it is when these keys are passed over."""
+    """Return the container with these keys ignored."""
     for key in keys:
         container = _copied(key, _NOTHING, container)
     return container

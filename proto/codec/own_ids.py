@@ -1,4 +1,4 @@
-"""Tell what one node keeps from what the cluster does, by its id (pure)."""
+"""Distinguish standalone containers and node-local networks from cluster objects by their ids (pure)."""
 
 from hashlib import sha256
 from typing import Final
@@ -7,7 +7,7 @@ OWN_ID_CHARACTERS: Final = 64
 
 
 def is_own_id(id: str) -> bool:
-    """Whether it is that of a container of one's own or of a network of one node. The cluster's have 25 characters."""
+    """Whether this is the id of a standalone container or a node-local network. Cluster ids have 25 characters."""
     return len(id) == OWN_ID_CHARACTERS
 
 

@@ -1,7 +1,7 @@
-"""Secrets and configs that are filled in for each task: `{{.Task.Slot}}`, `{{env "NAME"}}`, `{{secret "key"}}` (pure).
+"""Render templated secrets and configs for a task: `{{.Task.Slot}}`, `{{env "NAME"}}`, `{{secret "key"}}` (pure).
 
-Written in Go's template language, as with Swarm's template driver `golang` (SwarmKit template/context.go). There are
-the fields of placeholders.py, and functions that tell what else the task has: its variables and its other files.
+The language is Go's, as with Swarm's template driver `golang` (SwarmKit template/context.go). A template can use the
+fields of placeholders.py, and functions that return the task's environment variables, secrets and configs.
 """
 
 from collections.abc import Callable, Iterator, Mapping
@@ -22,19 +22,19 @@ LookUp = Callable[[str], str]
 
 
 def filled_payload(content: bytes, values: Mapping[str, str], *, env: LookUp, secret: LookUp, config: LookUp) -> bytes:
-    """Return what a task finds in the file; `values` has one for all of `PLACEHOLDERS`. Raises InvalidArgument."""
+    """Return the file's content for a task. `values` covers all `PLACEHOLDERS`. Raises InvalidArgument."""
     template = _template(content, env=env, secret=secret, config=config)
     try:
         return template(_fields(values)).encode()
     except NoSuchField:
         raise
     except InvalidArgument:
-        # What the template says of it may be what a secret holds.
+        # The original error message could contain a secret's content.
         raise InvalidArgument("template: it cannot be filled in with what this task has", remedy=_REMEDY) from None
 
 
 def template_problems(content: bytes) -> Iterator[Problem]:
-    """Yield what is wrong with a template whatever the task has."""
+    """Yield the errors of a template that do not depend on the task."""
     try:
         template = _template(content, env=str, secret=str, config=str)
     except InvalidArgument as error:
@@ -45,7 +45,7 @@ def template_problems(content: bytes) -> Iterator[Problem]:
     except NoSuchField as error:
         yield Problem(error.message, _REMEDY)
     except InvalidArgument:
-        return  # It may fit what a task has.
+        return  # It may work with a task's real values.
 
 
 def _template(content: bytes, **functions: LookUp) -> Callable[[Any], str]:

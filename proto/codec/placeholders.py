@@ -1,7 +1,8 @@
-"""`{{.Service.Name}}` and the like in a container's environment, hostname and mounts (pure).
+"""Expand placeholders such as `{{.Service.Name}}` in a container's environment, hostname and mounts (pure).
 
-Swarm's placeholders (SwarmKit template/context.go), filled in on the node that runs the task. Go's template language is
-not interpreted: a placeholder is one name between double braces, and any other is refused when the service is written.
+These are Swarm's placeholders (SwarmKit template/context.go), expanded on the node that runs the task. Go's template
+language is not interpreted: a placeholder is one name between double braces, and anything else is rejected when the
+service is written.
 """
 
 from collections.abc import Iterator, Mapping

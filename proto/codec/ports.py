@@ -1,4 +1,4 @@
-"""Published ports and mounts in their short spellings, shared by the stack file and the command line (pure)."""
+"""Parse the short syntax of published ports, shared by stack files and the CLI (pure)."""
 
 import re
 
@@ -59,9 +59,9 @@ def without_address(text: str) -> tuple[str, str]:
 
 
 def with_published(port: PortConfig) -> PortConfig:
-    """Return a port in host mode without a number of its own as one that is given a free number.
+    """Turn a host-mode port without a published number into an ingress port, which is assigned a free number.
 
-    Docker chooses one for each task, which only that task's status tells. Here the service has the same one on all its
+    Docker picks a number per task, which only the task's status shows. Here the service has the same number on all
     nodes, and `service ls` shows it.
     """
     return port if port.published_port else replace(port, publish_mode=PublishMode.INGRESS)

@@ -1,7 +1,7 @@
-"""What a task asks of its node beyond an ordinary container, and whether the node allows it (pure).
+"""The privileges that a task needs beyond an ordinary container, and whether a node's policy allows them (pure).
 
-The scheduler places by this, and the agent refuses by it whatever a manager sends. Containers of one's own are not
-asked: who may make one is root on the node.
+The scheduler uses this for placement, and the agent enforces it whatever a manager sends. Standalone containers are
+exempt, because creating one requires root on the node.
 """
 
 import json
@@ -22,8 +22,10 @@ TOO_OLD: Final = "pyswarm too old for these settings"
 
 
 class Power(NamedTuple):
-    """`setting` is the member of `Allowance` that grants it, and `entry` what that has to list if it is a list.
-    Without a setting, any agent that knows of allowances will do."""
+    """`setting` is the field of `Allowance` that grants it, and `entry` the value that a list field must contain.
+
+    Without a setting, any agent that supports node policies is enough.
+    """
 
     setting: str = ""
     entry: str = ""
@@ -34,7 +36,7 @@ class Power(NamedTuple):
 
 
 def powers_of(container: ContainerSpec) -> tuple[Power, ...]:
-    """Return what a task with this container asks for, each once."""
+    """Return the distinct privileges that a task with this container needs."""
     is_plain = container.confinement is None and container.tuning is None and not container.mounts
     if is_plain and not (container.capability_add or container.new_privileges or container.domainname):
         return ()
@@ -42,9 +44,9 @@ def powers_of(container: ContainerSpec) -> tuple[Power, ...]:
 
 
 def refused(powers: Sequence[Power], node: NodeDescription) -> tuple[Power, ...]:
-    """Return those that a node does not allow, or has no GPU for."""
+    """Return the privileges that a node does not allow, or has no GPU for."""
     allowance = node.allowance
-    if allowance is None:  # an agent from before allowances: it gives any capability, and knows nothing else
+    if allowance is None:  # an agent from before node policies: it grants any capability and supports nothing else
         return tuple(power for power in powers if power.setting != "capabilities")
     return tuple(
         power for power in powers if not _allows(allowance, power) or (power.setting == "gpus" and not _has_gpus(node))
@@ -52,7 +54,7 @@ def refused(powers: Sequence[Power], node: NodeDescription) -> tuple[Power, ...]
 
 
 def why_not(powers: Sequence[Power], node: NodeDescription) -> str:
-    """Return in a few words why a node takes no task with these powers; "" if it does."""
+    """Return a short reason why a node rejects a task with these privileges, or "" if it accepts it."""
     lacking = refused(powers, node)
     if not lacking:
         return ""
@@ -63,7 +65,7 @@ def why_not(powers: Sequence[Power], node: NodeDescription) -> str:
 
 
 def remedy_for(powers: Sequence[Power], node: NodeDescription, name: str) -> str:
-    """Return what has to be done on the node called `name`, which refuses some of these powers."""
+    """Return what to change on the node `name`, which denies some of these privileges."""
     allowance = node.allowance
     if allowance is None:
         return f"Upgrade pyswarm on {name} and on all managers."
@@ -79,7 +81,7 @@ def remedy_for(powers: Sequence[Power], node: NodeDescription, name: str) -> str
 
 
 def with_records(container: ContainerSpec, confinement: Confinement, tuning: Tuning) -> ContainerSpec:
-    """Return the container with both, each left out where it says nothing."""
+    """Return the container with both records set, or None for a record that has only defaults."""
     return replace(
         container,
         confinement=None if confinement == Confinement() else confinement,
@@ -97,7 +99,7 @@ def _allows(allowance: Allowance, power: Power) -> bool:
 
 
 def _has_gpus(node: NodeDescription) -> bool:
-    """Pieces that are only counted cannot be put into a container."""
+    """GPUs that are only counted, not named, cannot be injected into a container."""
     return any(piece.kind == GPU and piece.name for piece in node.resources.generic)
 
 

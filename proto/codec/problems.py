@@ -1,4 +1,4 @@
-"""Collect everything that is wrong with a spec and tell it at once (pure)."""
+"""Collect all validation problems of a spec and report them in one error (pure)."""
 
 import math
 from collections.abc import Callable, Iterable, Iterator, Mapping
@@ -10,7 +10,7 @@ import msgspec
 from pyswarm.proto.errors import InvalidArgument
 
 PROBLEMS_MAX: Final = 30
-"""Told at once; what comes after them is not even looked for."""
+"""The most problems reported at once. Validation stops after that many."""
 
 
 class Problem(NamedTuple):
@@ -22,7 +22,7 @@ class Problem(NamedTuple):
 
 
 def raise_if_any(subject: str, problems: Iterable[Problem]) -> None:
-    """Raise one `InvalidArgument` that tells all `problems` of `subject`, if there are any."""
+    """Raise one `InvalidArgument` that lists all `problems` of `subject`, if there are any."""
     found = list(dict.fromkeys(islice(problems, PROBLEMS_MAX + 1)))
     if not found:
         return

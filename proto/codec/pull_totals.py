@@ -1,4 +1,4 @@
-"""Add the progress of an image's layers up to that of the whole image (no I/O)."""
+"""Sum the pull progress of an image's layers into a total for the image (no I/O)."""
 
 from collections.abc import Sequence
 

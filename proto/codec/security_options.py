@@ -1,7 +1,7 @@
-"""Read Docker's `--security-opt`, also as a stack file and Docker's JSON list it (pure).
+"""Parse Docker's `--security-opt`, from flags, stack files and Docker's JSON (pure).
 
-The last word counts; `name:value` is an older way to write `name=value`. A seccomp profile is taken as it is written:
-a command line or a stack file names a file, and whoever reads those puts its content in the name's place.
+The last value wins; `name:value` is the older syntax for `name=value`. A seccomp profile is taken verbatim: where a
+flag or a stack file names a file, the caller substitutes its content.
 """
 
 from collections.abc import Iterable
@@ -19,7 +19,7 @@ _REMEDY: Final = "Use no-new-privileges[=false], seccomp=PROFILE, apparmor=NAME 
 
 
 class SecurityOptions(Struct, frozen=True):
-    """None is what nothing was said of. `labels` are SELinux's, which have no effect here, as in Docker without it."""
+    """None means not specified. `labels` are SELinux labels, which have no effect, as in Docker without SELinux."""
 
     new_privileges: bool | None = None
     seccomp: str | None = None
@@ -29,7 +29,7 @@ class SecurityOptions(Struct, frozen=True):
     labels: tuple[str, ...] = ()
 
     def over(self, confinement: Confinement) -> Confinement:
-        """Return `confinement` with what these options say."""
+        """Return `confinement` with these options applied."""
         if self.seccomp is not None:
             confinement = replace(confinement, seccomp=self.seccomp)
         if self.apparmor is not None:
@@ -40,7 +40,7 @@ class SecurityOptions(Struct, frozen=True):
 
 
 def parse_security_options(options: Iterable[str]) -> SecurityOptions:
-    """Return what the options say. Raises InvalidArgument, in Docker's words, for one that is none."""
+    """Parse the options. Raises InvalidArgument with Docker's message for an invalid one."""
     found, labels = SecurityOptions(), []
     for option in options:
         name, value = name_and_value(option)
@@ -71,7 +71,7 @@ def names_a_file(seccomp: str | None) -> bool:
 
 
 def security_texts(confinement: Confinement) -> list[str]:
-    """Return the options that say this, besides no-new-privileges."""
+    """Return the options that describe `confinement`, except no-new-privileges."""
     is_open = confinement.own_paths and not (confinement.masked_paths or confinement.read_only_paths)
     return [
         *([f"seccomp={confinement.seccomp}"] if confinement.seccomp else ()),

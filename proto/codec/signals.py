@@ -1,4 +1,4 @@
-"""Names and numbers of Linux signals, as people write them (pure)."""
+"""Validate names and numbers of Linux signals (pure)."""
 
 import re
 from typing import Final

@@ -1,4 +1,4 @@
-"""Read subnets and addresses as people write them, and refuse those that containers cannot live in (pure)."""
+"""Parse subnets and IP addresses, and reject those that containers cannot use (pure)."""
 
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_address, ip_network
 from typing import Final
@@ -40,7 +40,7 @@ def parse_subnet(text: str) -> AnySubnet:
 
 
 def parse_usable_subnet(text: str) -> AnySubnet:
-    """As `parse_subnet`, of one that containers can have their addresses in."""
+    """Like `parse_subnet`, but also reject subnets that are reserved or too small for containers."""
     subnet = parse_subnet(text)
     for other, what in _UNUSABLE:
         if other.version == subnet.version and subnet.overlaps(other):

@@ -1,11 +1,11 @@
-"""Go's templates, as people know them from Docker's `--format` (pure).
+"""A Go template engine, as used by Docker's `--format` (pure).
 
     {{.Name}}  {{json .}}  {{index .Spec.Labels "zone"}}  {{.Names | upper}}  {{printf "%s %d" .Name .Pid}}
     {{if eq .Role "manager"}}…{{else if .Up}}…{{else}}…{{end}}  {{range $key, $value := .Spec.Labels}}…{{end}}
     {{with .Status}}{{.Addr}}{{end}}  {{$name := .Name}}{{$name}}  {{- .Name -}}
 
-Each part of a template becomes a function that returns its text, in here; expressions are template_expression.py's.
-Templates within templates (`define`, `block`) are refused. Lists and mappings print as JSON, which Go does not.
+This module compiles each part of a template into a function that returns its text; template_expression.py compiles the
+expressions. Nested templates (`define`, `block`) are rejected. Unlike in Go, lists and mappings print as JSON.
 """
 
 import re
@@ -28,7 +28,7 @@ from pyswarm.proto.codec.template_functions import text_of
 _PATH = re.compile(r"(?:\.\w++)+")
 _SETTING = re.compile(r"(\$\w+(?:\s*,\s*\$\w+)?)\s*(:?=)\s*(.*)", re.DOTALL)
 ACTIONS_MAX: Final = 5_000
-"""Whoever judges a template does nothing else meanwhile."""
+"""Validating a template blocks the caller, so its size is limited."""
 
 _BLOCKS = ("if", "with", "range")
 
@@ -38,14 +38,14 @@ _Pieces = Iterator[tuple[str, str]]
 
 
 def render(template: str, value: Any) -> str:
-    """Return what the template makes of `value`. Raises InvalidArgument."""
+    """Render the template for `value`. Raises InvalidArgument."""
     return compiled(template)(value)
 
 
 def compiled(template: str, **functions: Callable[..., Any]) -> Callable[[Any], str]:
-    """Return `render` for many values. Raises InvalidArgument when the template is wrong whatever it gets.
+    """Compile a template to render many values. Raises InvalidArgument if it is invalid for any input.
 
-    `functions` are those of `template_functions.GIVEN` that it has.
+    `functions` implements those of `template_functions.CALLER_FUNCTIONS` that are available.
     """
     parts, _ = _parts(_pieces(template), ends=(), depth=0)
     return lambda value: parts(Scope(value, ChainMap({"$": value, **functions}), Allowance()))
@@ -57,7 +57,7 @@ def unescape(template: str) -> str:
 
 
 def heading(template: str, title: Callable[[str], str]) -> str:
-    """Return the head of a table whose rows the template makes: its text, with titles in the place of fields."""
+    """Return the header row for a table template: its text with column titles in place of the fields."""
 
     told: list[str] = []
     position = 0
@@ -126,7 +126,7 @@ def _joined(parts: Sequence[Part]) -> Part:
 
 
 def _output(action: str) -> Part:
-    """`{{.Name}}` writes; `{{$x := .Name}}` and `{{$x = .Name}}` keep the value instead."""
+    """`{{.Name}}` prints the value; `{{$x := .Name}}` and `{{$x = .Name}}` assign it instead."""
     setting = _SETTING.fullmatch(action)
     if setting is None:
         value = expression(action)
@@ -179,7 +179,7 @@ def _first_of(branches: Sequence[_Branch], otherwise: Part) -> Part:
 
 
 def _branch(word: str, head: str, pieces: _Pieces, depth: int) -> tuple[_Branch, str]:
-    """Return what gives the block's text, or None where its question has no answer; and the action that ends it."""
+    """Return the branch's function, which yields None if its condition is false, and the action that ends it."""
     setting = _SETTING.fullmatch(head)
     names = [name.strip() for name in setting[1].split(",")] if setting else []
     about = as_question(expression(setting[3] if setting else head))
@@ -200,12 +200,12 @@ def _loop(about: Expression, names: Sequence[str], body: Part) -> _Branch:
         if not over:
             return None
         if isinstance(over, str) or not isinstance(over, Mapping | Sequence):
-            raise wrong(f"there is no going over {text_of(over)}")
+            raise wrong(f"range cannot iterate over {text_of(over)}")
         items = sorted(over.items()) if isinstance(over, Mapping) else enumerate(over)
         texts = []
         for key, item in items:
             scope.allowance.take()
-            # One variable is the element; of two, the first is its key or place.
+            # One variable receives the element; with two, the first receives its key or index.
             given = (key, item) if len(names) > 1 else (item,)
             texts.append(body(scope.inner(item, dict(zip(names, given, strict=False)))))
         return "".join(texts)

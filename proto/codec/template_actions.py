@@ -1,7 +1,7 @@
-"""Where the `{{ }}` of a template are (pure). Each place of the text is looked at once, whatever stands there.
+"""Find the `{{ }}` actions of a template in linear time (pure).
 
-A brace within quotation marks, backquotes or a comment closes nothing. As in Go, `{{- ` and ` -}}` take away the blanks
-beside the action.
+Braces inside quotes, backquotes or a comment do not close an action. As in Go, `{{- ` and ` -}}` trim the white space
+next to it.
 """
 
 import re
@@ -14,7 +14,7 @@ _QUOTED = re.compile(r'"[^"\\]*+(?:\\.[^"\\]*+)*"|`[^`]*`', re.DOTALL)
 
 
 class Action(NamedTuple):
-    """What stands between the braces, without blanks; `start` and `end` are the places of the braces."""
+    """`inner` is the stripped text between the braces; `start` and `end` are the positions of the braces."""
 
     start: int
     end: int

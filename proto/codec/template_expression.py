@@ -1,4 +1,4 @@
-"""What stands in a template's `{{ }}`: fields, constants, variables, functions, pipes, parentheses (pure).
+"""Compile the expression in a template action: fields, constants, variables, functions, pipes, parentheses (pure).
 
 An expression becomes a function of its scope.
 """
@@ -19,21 +19,22 @@ _REMEDY = 'Use {{.Field}}, {{json .}}, {{index .Field "key"}}, {{if .Field}}…{
 _CONSTANTS = {"true": True, "false": False, "nil": None}
 _DIGITS_MAX = 20
 _FREE = frozenset({"Labels", "Options", "Sysctls", "Attributes"})
-"""Members whose names are people's own: that one is not there is no mistake."""
+"""Mappings with user-defined keys, in which a missing key is not an error."""
 
 
 DEPTH_MAX: Final = 50
 """Blocks, parentheses and pipes within each other: each takes a few frames of Python's stack."""
 
 WORK_MAX: Final = 32 * 1024**2
-"""Characters that one rendering may go through; a call, a round of a loop and an entry of a list count as some more. It
-takes half a second. Without it, a short template could make a text that fills the memory of whoever tries it."""
+"""The characters that one rendering may process, about half a second of work. Calls, loop iterations and list entries
+cost extra. Without this limit, a short template could produce enough text to exhaust memory.
+"""
 _CALL_WORK = 300
 _ENTRY_WORK = 20
 
 
 class Allowance:
-    """What one rendering may still do."""
+    """The remaining work budget of one rendering."""
 
     def __init__(self) -> None:
         self._left = WORK_MAX
@@ -48,7 +49,7 @@ class Allowance:
 
 
 class Scope(NamedTuple):
-    """What `.` is, and the variables by their names, the innermost first: with `$`, or a function that was given."""
+    """The value of `.`, and the variables (with `$`) and caller-supplied functions by name, innermost first."""
 
     dot: Any
     variables: ChainMap[str, Any]
@@ -62,7 +63,7 @@ Expression = Callable[[Scope], Any]
 
 
 class NoSuchField(InvalidArgument):
-    """What is shown has no field of this name. Members that are empty are left out, so a question may ask for it."""
+    """The value has no such field. Empty fields are omitted, so a condition may test for one."""
 
 
 def wrong(message: str) -> InvalidArgument:
@@ -86,7 +87,7 @@ def expression(text: str) -> Expression:
 
 
 def as_question(asked: Expression) -> Expression:
-    """Return an expression that gives nothing where a field is not there."""
+    """Return an expression that yields None instead of failing if a field is missing."""
 
     def answer(scope: Scope) -> Any:
         try:

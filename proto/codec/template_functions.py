@@ -116,6 +116,6 @@ FUNCTIONS: Mapping[str, Callable[..., Any]] = {
     "ge": lambda value, other: value >= other,
 }
 GIVEN = frozenset({"env", "secret", "config"})
-"""Those that whoever renders brings along: what they tell is not in the value that is shown."""
+"""Functions that the caller supplies, because their results are not part of the rendered value."""
 QUESTIONS = frozenset({"and", "or", "not", "eq", "ne"})
-"""Those that may ask for a member that is left out because it is empty."""
+"""Functions whose arguments may name a field that is omitted because it is empty."""

@@ -1,6 +1,6 @@
-"""Remember which lines of logs were told, so that reading that begins again tells none twice (pure).
+"""Track which log lines were delivered, so that a restarted log stream repeats none (pure).
 
-For each of a task's two outputs: the moment of the last line, and how many lines are of that moment.
+For each of a task's two streams, it records the last line's timestamp and how many lines have that timestamp.
 """
 
 from collections.abc import Iterator
@@ -19,19 +19,19 @@ class ToldLines:
 
     @property
     def latest(self) -> float:
-        """The moment of the latest line; 0: none was told."""
+        """The timestamp of the latest delivered line, or 0 if there is none."""
         return max((at for at, _ in self._last.values()), default=0.0)
 
     def since(self, task_id: str) -> float:
-        """Return from when on a task has to be read again: its two outputs are not written at the same time."""
+        """Return the time from which to reread a task: the earlier of its two streams' last timestamps."""
         return min((at for (task, _), (at, _) in self._last.items() if task == task_id), default=0.0)
 
     def begin_again(self, task_id: str = "") -> None:
-        """What comes next was told before: of one task, or of all."""
+        """Note that reading restarts, so that the next lines may be repeats: for one task, or for all."""
         self._to_skip.update({output: last for output, last in self._last.items() if task_id in ("", output[0])})
 
     def fresh(self, message: LogMessage) -> LogMessage | None:
-        """Return what of a message was not told yet, which counts as told from now on; None: all of it was."""
+        """Return the undelivered part of a message and mark it as delivered; None if all of it was delivered."""
         pieces = pieces_of(message)
         if not self._to_skip:
             for piece in pieces:
@@ -58,7 +58,7 @@ class ToldLines:
                 piece = LogPiece(timestamp=at, stream=piece.stream, data=piece.data.split(b"\n", count)[-1])
                 lines -= count
             else:
-                # Once past them nothing is compared any more: a node's clock may be set back.
+                # Stop comparing once past the repeats, because a node's clock may be set back.
                 del self._to_skip[output]
         self._note(output, at, lines)
         return piece
@@ -69,14 +69,14 @@ class ToldLines:
 
 
 def pieces_of(message: LogMessage) -> list[LogPiece]:
-    """Return what a message brings, whether or not it was asked for in pieces."""
+    """Return a message's chunks, whether or not the client requested chunked messages."""
     if message.pieces or message.note:
         return list(message.pieces)
     return [LogPiece(timestamp=message.timestamp, stream=message.stream, data=message.data)]
 
 
 def one_by_one(message: LogMessage) -> Iterator[LogMessage]:
-    """Yield a message for each line of one that came in pieces."""
+    """Yield one message for each line of a chunked message."""
     for piece in message.pieces:
         for data in piece.data.split(b"\n"):
             yield LogMessage(

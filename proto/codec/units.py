@@ -1,7 +1,7 @@
-"""Lengths of time, sizes and CPU shares as people write them, to numbers and back (pure).
+"""Parse and format durations, sizes and CPU counts (pure).
 
-Shared by the stack file and the command line, so that `1m30s` and `50M` mean the same in both.
-Errors are InvalidArgument with the accepted form as remedy; the caller says where the text stood.
+Shared by stack files and the CLI, so that `1m30s` and `50M` mean the same in both. Errors are InvalidArgument with the
+accepted syntax as remedy; the caller adds where the text came from.
 """
 
 import re
@@ -21,7 +21,7 @@ _SECONDS = {
 _DURATION = re.compile(r"(?:[0-9]+(?:\.[0-9]*)?|\.[0-9]+)(?:ns|us|µs|ms|s|m|h)")
 _SIZE = re.compile(r"([0-9]+(?:\.[0-9]+)?|\.[0-9]+) ?([kmgtp]?)(?:i?b)?", re.IGNORECASE | re.ASCII)
 _CHARACTERS_MAX = 100
-"""No length, size or share is longer, and numbers take time to read that grows with their square."""
+"""No valid value is longer, and parsing a number takes quadratic time."""
 _DIGITS_MAX = 20
 _POWERS = {"": 0, "k": 1, "m": 2, "g": 3, "t": 4, "p": 5}
 _DURATION_MAX_SECONDS = Decimal(2**63) / 10**9

@@ -1,8 +1,8 @@
-"""Judge specs before they are stored: services, nodes, the cluster (pure).
+"""Validate the specs of services, nodes and the cluster before they are stored (pure).
 
-The rules are Swarm's (SwarmKit manager/controlapi/service.go); every problem of a spec is told at once.
-Whether names and ports are free is the API's question, since it depends on the store; what a container
-may look like is in validate_container.py, a network in validate_network.py.
+The rules are Swarm's (SwarmKit manager/controlapi/service.go), and all problems of a spec are reported at once. The API
+checks whether names and ports are free, since that depends on the store. Containers are validated in
+validate_container.py, and networks in validate_network.py.
 """
 
 from collections.abc import Iterator
@@ -42,11 +42,12 @@ from pyswarm.proto.model.states import FailureAction, PlacementStrategy, Publish
 MIN_NANO_CPUS: Final = 1_000_000
 MIN_MEMORY_BYTES: Final = 4 * 1024**2
 MAX_REPLICAS: Final = 1_000_000
-"""Beyond what a cluster holds: a slip of the finger, which would have the orchestrator make as many tasks."""
+"""More than any cluster holds: catches a typo that would make the orchestrator create that many tasks."""
 
 MAX_SERVICE_BYTES: Final = 500 * 1024
-"""A service is stored with its spec and the one before, and written with its revision. Managers could not go on with
-one that does not fit an entry of consensus so (manager/store/batch.py)."""
+"""A service is stored with its current and previous spec, and written with its revision. All of that must fit in one
+Raft entry (manager/store/batch.py).
+"""
 
 MAX_NODE_BYTES: Final = 64 * 1024
 """Managers write many nodes together."""
@@ -57,18 +58,18 @@ MIN_HEARTBEAT_SECONDS: Final = 0.1
 
 
 def validate_service_spec(spec: ServiceSpec) -> None:
-    """Raise `InvalidArgument` (or `InvalidReference`) telling all that is wrong with `spec`."""
+    """Raise `InvalidArgument` (or `InvalidReference`) that lists all problems of `spec`."""
     subject = f"service {spec.name}" if is_object_name(spec.name) else "service"
     raise_if_any(subject, service_problems(spec))
 
 
 def validate_node_spec(spec: NodeSpec) -> None:
-    """Raise `InvalidArgument` telling all that is wrong with `spec`."""
+    """Raise `InvalidArgument` that lists all problems of `spec`."""
     raise_if_any("node", _node_problems(spec))
 
 
 def validate_cluster_spec(spec: ClusterSpec) -> None:
-    """Raise `InvalidArgument` telling all that is wrong with `spec`."""
+    """Raise `InvalidArgument` that lists all problems of `spec`."""
     raise_if_any("cluster", _cluster_problems(spec))
 
 
@@ -180,7 +181,7 @@ def _mode_problems(mode: ServiceMode) -> Iterator[Problem]:
 
 
 def _job_problems(spec: ServiceSpec) -> Iterator[Problem]:
-    """A job is run again, not rolled over, and ends (SwarmKit controlapi/service.go)."""
+    """A changed job is run again instead of getting a rolling update (SwarmKit controlapi/service.go)."""
     if not spec.mode.is_job:
         return
     # The progress deadline also ends a command that follows a job.
@@ -241,7 +242,7 @@ def _endpoint_problems(endpoint: EndpointSpec) -> Iterator[Problem]:
             )
         if endpoint.mode == "dnsrr" and port.publish_mode is PublishMode.INGRESS:
             yield Problem(
-                f"port {told}: ingress needs a virtual address, which dnsrr does not have",
+                f"port {told}: ingress needs a virtual IP, which dnsrr does not have",
                 "Publish with mode host, or use endpoint mode vip.",
             )
         key = (port.protocol, port.published_port)

@@ -1,7 +1,7 @@
-"""Judge how far a container is to be shut in, and how its cgroup is tuned (pure).
+"""Validate a container's isolation settings and cgroup tuning (pure).
 
-The manager, the worker, the runtime and the command line all judge by this; messages have Docker's words where Docker
-has some. What a node allows its services is in powers.py, what its kernel can do in the runtime.
+The manager, the worker, the runtime and the CLI all use this. Messages are Docker's where Docker has one. powers.py
+checks the node's policy for services, and the runtime checks what the kernel supports.
 """
 
 import re
@@ -100,7 +100,9 @@ def numbers_in(text: str) -> frozenset[int] | None:
 
 def _cpu_problems(tuning: Tuning, limits: Resources) -> Iterator[Problem]:
     if tuning.cpu_shares < 0:
-        yield Problem(f"invalid CPU shares ({tuning.cpu_shares}): value must be a positive integer", "Usual are 1024.")
+        yield Problem(
+            f"invalid CPU shares ({tuning.cpu_shares}): value must be a positive integer", "The default is 1024."
+        )
     for what, value in (("Period", tuning.cpu_period_us), ("Quota", tuning.cpu_quota_us)):
         if limits.nano_cpus and value > 0:
             yield Problem(f"Conflicting options: Nano CPUs and CPU {what} cannot both be set", "Give one of them.")

@@ -1,4 +1,4 @@
-"""Judge what a task's container shall look like (pure). Part of validate.py, which is the way in."""
+"""Validate a container spec (pure). The entry point is validate.py."""
 
 import re
 from collections.abc import Iterator
@@ -30,7 +30,7 @@ _DOMAIN_MAX: Final = 64
 
 
 def container_problems(spec: ContainerSpec) -> Iterator[Problem]:
-    """Yield what is wrong with `spec`. Its tuning is judged with its limits: `validate_confinement.tuning_problems`."""
+    """Yield what is wrong with `spec`. Its tuning is validated together with its limits, in `tuning_problems`."""
     if spec.image:
         yield from caught(parse_reference, spec.image)
     else:

@@ -1,4 +1,4 @@
-"""Judge how a container is probed and ended (pure). Part of validate.py, which is the way in."""
+"""Validate health checks, readiness checks and the pre-stop hook (pure). The entry point is validate.py."""
 
 from collections.abc import Iterator
 from typing import Final
@@ -16,7 +16,7 @@ def health_problems(spec: ContainerSpec) -> Iterator[Problem]:
     yield from _check_problems("health check", spec.healthcheck)
     yield from _check_problems("readiness check", spec.readiness)
     if spec.readiness != HealthConfig() and not spec.readiness.test:
-        yield Problem("the readiness check has no test", "Say what to probe: a command, HTTP or TCP.")
+        yield Problem("the readiness check has no test", "Specify what to probe: a command, HTTP or TCP.")
     yield from negative("drain delay", spec.drain_delay_seconds)
     if any("\0" in word for word in spec.pre_stop):
         yield Problem("the pre-stop hook contains a NUL character", "Leave it out: no process can be given one.")

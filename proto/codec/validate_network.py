@@ -1,7 +1,7 @@
-"""Judge a network's spec, and the cluster's settings for networks, before they are stored (pure).
+"""Validate a network's spec, and the cluster's network settings, before they are stored (pure).
 
-Whether a name or a subnet is free is the managers' question, since it depends on the store. What a service may say of
-its networks is in validate_references.py.
+The managers check whether a name or a subnet is free, since that depends on the store. A service's network attachments
+are validated in validate_references.py.
 """
 
 import re
@@ -29,12 +29,12 @@ from pyswarm.proto.model.spec import ClusterSpec
 TAKEN_NAMES: Final = (*BUILT_IN, INGRESS, "docker_gwbridge")
 
 NAME_CHARACTERS_MAX: Final = 128
-"""Room for the longest name of a stack with that of one of its networks behind it."""
+"""Enough for the longest stack name followed by the name of one of its networks."""
 
 MTU_MIN: Final = 68
 MTU_MIN_IPV6: Final = 1280
 MTU_MAX: Final = 65_535
-"""What links have to carry at least (RFC 791, RFC 8200), and what a packet's length can say."""
+"""The minimum link MTUs (RFC 791, RFC 8200), and the largest value of a packet's length field."""
 
 NETWORK_BYTES_MAX: Final = 64 * 1024
 POOLS_MAX: Final = 64
@@ -46,7 +46,7 @@ _TWINS: Final = "Leave it out: each IPv6 address lies as far into its subnet as 
 
 
 def validate_network(spec: NetworkSpec) -> None:
-    """Raise `InvalidArgument` telling all that is wrong with `spec`."""
+    """Raise `InvalidArgument` that lists all problems of `spec`."""
     raise_if_any(f"network {spec.name}" if _is_name(spec.name) else "network", network_problems(spec))
 
 
@@ -66,7 +66,7 @@ def network_problems(spec: NetworkSpec) -> Iterator[Problem]:
 
 
 def data_path_problems(spec: ClusterSpec) -> Iterator[Problem]:
-    """Yield what is wrong with what the cluster's settings say of networks."""
+    """Yield what is wrong with the cluster's network settings."""
     if spec.data_path_port and spec.data_path_port not in DATA_PATH_PORTS:
         remedy = f"Give one from {DATA_PATH_PORTS[0]} to {DATA_PATH_PORTS[-1]}."
         yield Problem(f"the data path port is {spec.data_path_port}", remedy)
@@ -135,7 +135,7 @@ def _config_problems(spec: NetworkSpec) -> Iterator[Problem]:
     elif spec.config_only and (spec.internal or spec.attachable):
         yield Problem(
             "a configuration network has no containers, so it is neither internal nor attachable",
-            "Say that of the network that is made from it.",
+            "Set that on the network that is created from it.",
         )
     elif spec.config_from and (spec.subnets or spec.options or spec.ipam_options or spec.ipv6):
         yield Problem(

@@ -1,4 +1,4 @@
-"""Judge secrets, configs and the references to them (pure). Limits are Swarm's (api/validation/secrets.go)."""
+"""Validate secrets, configs and references to them (pure). The limits are Swarm's (api/validation/secrets.go)."""
 
 import posixpath
 import re

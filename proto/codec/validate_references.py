@@ -1,6 +1,6 @@
-"""Judge what a service, or a container that is connected by hand, says of its networks (pure).
+"""Validate the network attachments of a service, or of a manually connected container (pure).
 
-Whether the networks exist is the managers' question (manager/orchestrator/network_references.py).
+The managers check whether the networks exist (manager/orchestrator/network_references.py).
 """
 
 import re
@@ -12,13 +12,13 @@ from pyswarm.proto.model.networks import BUILT_IN, HOST, INGRESS, NONE, NetworkR
 from pyswarm.proto.model.spec import ServiceSpec
 
 NETWORKS_MAX: Final = 64
-"""Of one container: each is a link of its own, and an address in each of a service's tasks."""
+"""Per container: each network needs an interface and an address in each of a service's tasks."""
 
 ALIASES_MAX: Final = 256
-"""On one network: every node of the network is told all of them."""
+"""Per network: all of them are sent to every node of the network."""
 
 ALIAS_CHARACTERS_MAX: Final = 253
-"""The longest name that can be asked for (RFC 1035)."""
+"""The longest DNS name (RFC 1035)."""
 
 _ALIAS = re.compile(r"[a-zA-Z0-9_-][a-zA-Z0-9_.-]*")
 
@@ -45,7 +45,7 @@ def reference_problems(spec: ServiceSpec) -> Iterator[Problem]:
 
 
 def alias_problems(aliases: Sequence[str]) -> Iterator[Problem]:
-    """Yield what is wrong with the further names of a service or a container on one network."""
+    """Yield what is wrong with the aliases of a service or a container on one network."""
     if len(aliases) > ALIASES_MAX:
         yield Problem(f"it has {len(aliases)} aliases on one network", f"Give at most {ALIASES_MAX}.")
         return

@@ -1,7 +1,7 @@
-"""Judge what a container is to see around it: name servers, other hosts, kernel settings, limits (pure).
+"""Validate and parse a container's DNS settings, extra hosts, sysctls, ulimits and groups (pure).
 
-Part of validate.py, which is the way in. Parsing what people write for them is here as well, so that flags and stack
-files take the same forms.
+The entry point for validation is validate.py. The parsers are here too, so that flags and stack files accept the same
+syntax.
 """
 
 import ipaddress
@@ -26,10 +26,10 @@ _NAME = re.compile(r"[A-Za-z0-9_](?:[A-Za-z0-9_.-]{0,252}[A-Za-z0-9_])?")
 
 
 def surroundings_problems(spec: ContainerSpec) -> Iterator[Problem]:
-    """Yield what is wrong with what a container is to see around it."""
+    """Yield what is wrong with a container's DNS settings, extra hosts, sysctls, ulimits, OOM score and groups."""
     for server in spec.dns_servers:
         if not _is_address(server):
-            yield Problem(f"name server {server!r} is no address", "Give the address of a name server.")
+            yield Problem(f"name server {server!r} is no address", "Give the IP address of a DNS server.")
     for domain in spec.dns_search:
         if domain != "." and not _NAME.fullmatch(domain):
             yield Problem(f"search domain {domain!r} is no domain", "Use letters, digits, dashes and dots.")

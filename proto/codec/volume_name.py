@@ -1,4 +1,4 @@
-"""What a volume of a node may be called: Docker's rule."""
+"""Validate volume names by Docker's rule."""
 
 import re
 

@@ -1,8 +1,8 @@
-"""What a volume's driver and options say: for the driver `local`, the file system that is mounted as the volume (pure).
+"""Validate and interpret a volume's driver and options (pure).
 
-Other drivers are plugins on the nodes, and make of their options what they like. Those of `local` are Docker's three
-(moby volume/local): `type` and `device` as mount(8) takes them, `o` with what it takes after `-o`. A directory of the
-node is `type=none,o=bind`. Without options a volume is a directory of its own.
+The driver `local` has Docker's three options (moby volume/local), which describe a file system to mount: `type` and
+`device` as mount(8) takes them, and `o` for what follows `-o`. A host directory is `type=none,o=bind`. Without options,
+a volume is a plain directory. Other drivers are plugins on the nodes and interpret their options themselves.
 """
 
 import re
@@ -64,10 +64,10 @@ def binds(options: Mapping[str, str]) -> bool:
 
 
 def stays_on_its_node(mount: Mount) -> bool:
-    """Whether what tasks write there is found again on their node alone, in a volume with a name.
+    """Whether this is a named volume whose data exists only on the task's node.
 
-    What is mounted from elsewhere is the same on every node, which is what other drivers are for. A directory that the
-    administrator has named is his to provide, as with a bind mount. A disk is its machine's.
+    Remote file systems and plugin volumes are the same on every node. A host directory is the administrator's to
+    provide, as with a bind mount. A block device is local to its machine.
     """
     if mount.type is not MountType.VOLUME or not mount.source:
         return False

@@ -1,1 +1,3 @@
-"""Assignments, task controllers, reporter, journal, enrolment and certificate renewal."""
+"""The agent: runs assigned tasks, talks to the dispatcher, publishes logs, enrols the node and renews its
+certificate.
+"""

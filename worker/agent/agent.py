@@ -1,7 +1,7 @@
-"""The set of this node's tasks: takes assignments, drives a controller for each, and collects what is to be reported.
+"""The agent's task set: applies assignments, runs a controller for each task, and collects statuses to report.
 
-Knows nothing of sessions (`session.py`): assignments come in, statuses go out through `Reporter`. So tasks go on
-whether or not a manager is in reach.
+It knows nothing of sessions (`session.py`): assignments come in, statuses go out through `Reporter`. Tasks therefore
+keep running whether or not a manager is reachable.
 """
 
 import asyncio
@@ -36,7 +36,7 @@ WATCH_RETRY_SECONDS = 0.2
 
 
 class Keeper(Protocol):
-    """Keeps what managers send of one kind, for the tasks that need it. Things have ids."""
+    """Stores one kind of task dependency that managers send, by id."""
 
     def take(self, things: Mapping[str, Any], /) -> None: ...
     def keep_only(self, things: Mapping[str, Any], /) -> None: ...
@@ -58,7 +58,7 @@ class Agent:
         node: NodeDescription,
         layers: LayersPart | None = None,
     ) -> None:
-        """Without `layers` images come from registries alone."""
+        """Without `layers`, images come only from registries."""
         self.images = Images(runtime, layers)
         self._reporter = reporter
         self._writers = WriterGuard(node_id, node)
@@ -76,7 +76,7 @@ class Agent:
         )
         self._holdings = holdings(self._at)
         self._keepers: dict[str, Keeper] = {"payload": secrets, "volume": volumes}
-        """Who keeps what tasks need here, by its kind."""
+        """The stores of task dependencies, by kind."""
         if layers is not None:
             self._keepers["image"] = layers.told
         self._controllers: dict[str, TaskController] = {}
@@ -103,14 +103,17 @@ class Agent:
             self._keeping = group.create_task(self._at.network.keep(), name="keep-network")
 
     async def resumed(self) -> None:
-        """Return once the journal's tasks are known with their containers, which takes the runtime: only then can
-        assignments be taken, and statuses told."""
+        """Return once the journal's tasks and their containers are loaded, which needs the runtime. Only then can
+        assignments be applied and statuses reported.
+        """
         await self._resumed.wait()
 
     # -- assignments
 
     def take(self, told: Told) -> None:
-        """Do what managers say. What tasks need comes before them and goes after them (swarm mistake 44)."""
+        """Apply an assignment update. Dependencies are added before their tasks and removed after (swarm
+        mistake 44).
+        """
         if told.networks:
             self._at.network.take(told.networks)
         if told.is_complete:
@@ -131,13 +134,13 @@ class Agent:
             self.refuse(task_id, why)
 
     async def networks_in_force(self) -> None:
-        """Return once what managers have told of networks so far is in force here."""
+        """Return once all network updates received so far have been applied."""
         await self._at.network.in_force()
 
     def assign_all(self, assignments: Iterable[Accepted], unread: Collection[str] = ()) -> None:
-        """Take a COMPLETE set: what is not in it must go, also containers nobody remembers (swarm mistake 45).
+        """Apply a COMPLETE set: remove whatever is not in it, including unknown task containers (swarm mistake 45).
 
-        `unread` are the tasks in it that cannot be read: one that is known here goes on as it is.
+        `unread` lists the tasks in it that cannot be parsed; one that is already known here continues unchanged.
         """
         wanted = {a.task.id: a for a in assignments}
         for task_id in sorted(set(self._controllers) - set(wanted) - set(unread)):
@@ -157,18 +160,18 @@ class Agent:
         elif assignment.task.state.is_terminal:
             log.debug("a dead task of the history needs nothing here", task=assignment.task.id)
         elif self._is_ending:
-            log.info("the machine goes down: a new task is not begun", task=assignment.task.id)
+            log.info("not starting a new task: the machine is shutting down", task=assignment.task.id)
         else:
             try:
                 self._at.journal.write(assignment)
             except OSError as error:
-                # It fails at its first step if the disk still refuses, and the managers hear why.
-                log.warning("a new task cannot be remembered", task=assignment.task.id, reason=error)
+                # If the disk still fails, the task fails at its first step and the managers get the reason.
+                log.warning("failed to write a new task to the journal", task=assignment.task.id, reason=error)
             self._begin(assignment)
 
     def refuse(self, task_id: str, why: str) -> None:
-        """Tell the managers that a task cannot be carried out here, unless it is already."""
-        log.warning("an assignment cannot be read", task=task_id, reason=why)
+        """Report a task as REJECTED, unless this node already runs it."""
+        log.warning("failed to parse an assignment", task=task_id, reason=why)
         if task_id not in self._controllers:
             rejected = TaskStatus(TaskState.REJECTED, timestamp=self._at.clock.now(), message="failed", err=why)
             self._at.report(task_id, rejected)
@@ -184,7 +187,7 @@ class Agent:
         return {id: c.status for id, c in self._controllers.items() if c.status.state > TaskState.ASSIGNED}
 
     async def end_tasks(self) -> None:
-        """Stop every task in order and begin no other: the machine goes down. What became of them is remembered."""
+        """Stop every task gracefully and start no new ones, for machine shutdown. The final states are journaled."""
         self._is_ending = True
         async with asyncio.TaskGroup() as group:
             for controller in self._controllers.values():
@@ -200,10 +203,10 @@ class Agent:
             await self._empty.wait()
         await self._at.secrets.remove_everything()
         if self._keeping is not None:
-            # Else it would set up again what is taken away.
+            # Otherwise it would recreate what is being removed.
             self._keeping.cancel()
             await asyncio.wait({self._keeping})
-        # The last: its file tells pyswarmd whether anything is left.
+        # Last, because its file shows pyswarmd whether anything is left.
         await self._at.network.remove_everything()
 
     # -- controllers
@@ -235,7 +238,7 @@ class Agent:
     # -- containers
 
     async def _first_look(self) -> None:
-        """Wait for the runtime and learn which containers there are, before any task is judged."""
+        """Wait for the runtime and list its containers, before any task is evaluated."""
         told = ""
         while True:
             try:
@@ -251,7 +254,7 @@ class Agent:
     async def _watch_containers(self) -> None:
         while True:
             try:
-                # A watch begins with the containers there are, and tells of none that went while nobody watched.
+                # A watch starts with the existing containers and misses those removed while no watch was open.
                 present = {container.id for container in await self._at.runtime.containers()}
                 for container_id in sorted(set(self._containers) - present):
                     self._observe(pb.Container(id=container_id, removed=True))

@@ -1,9 +1,9 @@
-"""Read what managers have this node hold: its tasks, and what these need here.
+"""Parse assignment messages: this node's tasks and their dependencies.
 
-While a cluster is upgraded, managers may ask for something that this node does not know yet: a new type of mount, say.
-Then that one task cannot be carried out here, and all others are.
+During a cluster upgrade, managers may request something that this node does not know yet, such as a new mount type.
+Only that task is rejected; all others run.
 
-Older managers know no `Assignment`: they list tasks, secrets and configs each in a place of its own.
+Older managers have no `Assignment` message: they list tasks, secrets and configs in separate fields.
 """
 
 import zlib
@@ -28,10 +28,10 @@ from pyswarm.worker.secrets.files import Template
 log = get_logger(__name__)
 
 SPECS_KEPT = 256
-"""Specs that came with tasks, kept for further tasks of the same service."""
+"""How many task specs are cached for further tasks of the same service."""
 
 KINDS: Final = tuple(member.name for member in pb.Assignment.DESCRIPTOR.oneofs_by_name["what"].fields)
-"""What managers may send this node, as it tells them when it opens a session."""
+"""The assignment kinds that this node supports; it announces them when it opens a session."""
 
 
 def _content(payload: pb.Payload) -> bytes:
@@ -43,23 +43,23 @@ NEEDS: Final[Mapping[str, Callable[[Any], object]]] = {
     "volume": lambda kept: kept.service,
     "image": lambda told: told,
 }
-"""How each kind is read that is kept by its id. Whoever keeps it (`Agent`) is handed what comes out."""
+"""The parser of each kind that is stored by id. `Agent` passes the result to that kind's store."""
 
 _OF_NETWORKS: Final = ("place", "network", "mesh")
-"""The kinds that are news for the node's network: each builds on those before it."""
+"""The kinds that update the node's network; each depends on those before it."""
 
 
 class Told(Struct, frozen=True):
-    """What one message says. `unread` says of each task that cannot be read, by its id, why not."""
+    """The content of one assignments message. `unread` maps the id of each unparsable task to the reason."""
 
     is_complete: bool
-    """Whatever is not in it is to go."""
+    """Whatever is not in this update must be removed."""
     tasks: tuple[Accepted, ...] = ()
     unread: Mapping[str, str] = {}
     needs: Mapping[str, Mapping[str, object]] = {}
     """By kind and id."""
     withdrawn: tuple[tuple[str, str], ...] = ()
-    """Kind and id, in this order: what tasks needed goes after them."""
+    """Kind and id, in removal order: dependencies come after their tasks."""
     networks: News = News()
 
 
@@ -103,8 +103,8 @@ def _assigned(message: pb.AssignmentsMessage) -> Iterator[tuple[str, Any]]:
     for assignment in map(_unpacked, message.assigned):
         kind = assignment.WhichOneof("what")
         if kind is None:
-            # Managers send only what this node said it knows. Tasks that need it are refused for what their spec says.
-            log.error("the managers have assigned something that this version does not know")
+            # Managers send only kinds that this node announced. Tasks that need it are rejected for their spec.
+            log.error("ignoring an assignment of a kind that this version does not support")
         else:
             yield kind, getattr(assignment, kind)
 
@@ -132,7 +132,7 @@ def _accepted(update: pb.TaskAssignment) -> Accepted:
 
 @lru_cache(maxsize=SPECS_KEPT)
 def _spec(encoded: bytes) -> TaskSpec:
-    """Return a spec as it was sent: read once for all tasks of a service, which share it."""
+    """Parse a spec, once for all tasks of a service."""
     spec = types_pb2.TaskSpec.FromString(encoded)
     check_understood(spec)
     return from_message(spec, TaskSpec)

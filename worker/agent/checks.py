@@ -1,7 +1,7 @@
-"""The health check and the readiness check of one task's container: begin them, end them, tell how they stand.
+"""Start, stop and query the health check and the readiness check of one task's container.
 
-Both gate the start: a task runs once each has passed. Later on the health check says whether it must be replaced, the
-readiness check whether it gets new connections.
+Both gate the start: a task is RUNNING once each has passed. After that, the health check decides whether it must be
+replaced, and the readiness check whether it gets new connections.
 """
 
 import asyncio
@@ -42,9 +42,9 @@ class Checks:
         was_passing: bool,
         was_ready: bool,
     ) -> None:
-        """Probe a container that started `age` seconds ago; does nothing when that is done already.
+        """Start probing a container that started `age` seconds ago; does nothing if already started.
 
-        What it `was` is what was known before the agent was restarted.
+        `was_passing` and `was_ready` are the state before the agent restarted.
         """
         if self._tasks:
             return
@@ -68,7 +68,7 @@ class Checks:
         return prober
 
     def end(self) -> None:
-        """Probe no more. What is known stays."""
+        """Stop probing, and keep the last results."""
         for task in self._tasks:
             task.cancel()
 
@@ -79,7 +79,7 @@ class Checks:
         return HealthState.STARTING if self._health is None else self._health.health.verdict
 
     def report(self) -> pb.ContainerHealth | None:
-        """Return how the health check stands, in Docker's words; None without one."""
+        """Return the health status in Docker's terms; None without a health check."""
         if self._health_config is None:
             return None
         health = self._health.health if self._health is not None else None

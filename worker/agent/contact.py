@@ -1,6 +1,6 @@
-"""Whether this node is in contact with its managers, and what keeps it from them.
+"""Track whether this node is connected to its managers, and why not.
 
-A reason that stands only in this daemon's log is not told. So pyswarmd hears of one that lasts, for `pyswarm info`.
+Users would miss a reason that is only in this daemon's log, so a lasting one is sent to pyswarmd for `pyswarm info`.
 """
 
 import asyncio
@@ -13,13 +13,13 @@ from pyswarm.proto.log import get_logger
 log = get_logger(__name__)
 
 LASTING_SECONDS = 3.0
-"""A blip or a change of leader is no trouble."""
+"""A short outage or a leader change is not reported."""
 
 AGAIN_SECONDS = 60.0
-"""How often a trouble that goes on is told: another pyswarmd does not know it."""
+"""How often an ongoing problem is reported again: a restarted pyswarmd does not know it."""
 
 Tell = Callable[[SwarmError | None], Awaitable[object]]
-"""Say what keeps this node from its managers, or that nothing does any more."""
+"""Report why this node cannot reach its managers, or None once it can."""
 
 
 class Contact:
@@ -36,7 +36,7 @@ class Contact:
         self.is_made.set()
 
     def failed(self, reason: SwarmError, **where: object) -> None:
-        """There is no session. The reason is logged when it is another one than before."""
+        """Record that there is no session. The reason is logged if it has changed."""
         self.is_made.clear()
         if self._trouble is None or self._trouble.message != reason.message:
             log.warning("no contact with the managers", reason=reason.message, **where)
@@ -44,7 +44,7 @@ class Contact:
         self._failed.set()
 
     async def run(self, tell: Tell) -> None:
-        """Tell of what lasts, until cancelled."""
+        """Report lasting problems until cancelled."""
         while True:
             await self._failed.wait()
             if await self._is_made_within(LASTING_SECONDS):

@@ -1,4 +1,4 @@
-"""From a task to the container that runs it (pure)."""
+"""Build the runtime's container configuration from a task (pure)."""
 
 from collections.abc import Mapping, Sequence
 
@@ -62,7 +62,7 @@ def container_config(
         network_namespace=joined.namespace,
         stop_signal=spec.stop_signal,
         stop_grace_period_seconds=spec.stop_grace_period_seconds,
-        # The node's name server asks the service's own for what it does not know.
+        # The node's DNS server forwards unknown names to the service's own DNS servers.
         dns_servers=(OWN_RESOLVER,) if joined.has_names else spec.dns_servers,
         dns_search=spec.dns_search,
         dns_options=spec.dns_options,
@@ -99,12 +99,12 @@ def _extra_hosts(spec: ContainerSpec, hostname: str, joined: Joined) -> list[str
     """A container that cannot reach its node has no name for it."""
     named = (host.partition(":") for host in spec.extra_hosts)
     hosts = [(name, joined.gateway if address == HOST_GATEWAY else address) for name, _, address in named]
-    # Programs of a cluster tell each other the address that they find for their own name.
+    # Clustered programs advertise to each other the address that their hostname resolves to.
     return [f"{name}:{address}" for name, address in (*hosts, (hostname, joined.address)) if address]
 
 
 def _resource_variables(pieces: Sequence[GenericResource]) -> tuple[str, ...]:
-    """Return which generic resources the task got, as Docker tells it: DOCKER_RESOURCE_GPU=GPU-7a1c,GPU-99e0."""
+    """Return the task's generic resources in Docker's format: DOCKER_RESOURCE_GPU=GPU-7a1c,GPU-99e0."""
     by_kind: dict[str, list[str]] = {}
     for piece in pieces:
         by_kind.setdefault(piece.kind, []).append(piece.name or str(piece.count))
@@ -112,7 +112,7 @@ def _resource_variables(pieces: Sequence[GenericResource]) -> tuple[str, ...]:
 
 
 def values_of(accepted: Accepted, node_id: str, node: NodeDescription) -> dict[str, str]:
-    """Return what placeholders stand for in a task."""
+    """Return the values of a task's template placeholders."""
     task = accepted.task
     return {
         ".Service.ID": task.service_id,

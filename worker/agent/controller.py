@@ -1,7 +1,7 @@
-"""Drive one task on this node: do the steps that `steps.py` decides, note each state before and after.
+"""The task controller: executes the steps that `steps.py` chooses for one task, and records each state.
 
-A controller wakes when its assignment or its container changes, and ends when the task is no longer assigned and
-everything of it is gone. What a task holds here, and in which order it is had and given back, is `holdings.py`'s.
+A controller wakes when its assignment or its container changes, and ends when the task is unassigned and fully removed.
+`holdings.py` defines a task's resources and the order in which they are prepared and released.
 """
 
 import asyncio
@@ -30,16 +30,17 @@ from pyswarm.worker.agent.workplace import Workplace
 log = get_logger(__name__)
 
 RETRY_SECONDS = 1.0
-"""Pause after a step that failed for a passing reason: the runtime is restarting."""
+"""Delay after a step that failed for a transient reason, such as a restart of the runtime."""
 
 LAST_CONNECTIONS_SECONDS = 0.1
-"""The least drain delay of a task that was dealt connections: those of the last moment reach its program, and short
-requests are answered, before it is told to stop."""
+"""The minimum drain delay of a load-balanced task: its last connections reach the program, and short requests are
+answered, before it gets the stop signal.
+"""
 
 
 class TaskController:
     def __init__(self, accepted: Accepted, at: Workplace, holdings: Sequence[Holding]) -> None:
-        """`holdings` is all that a task may hold on this node, in order."""
+        """`holdings` lists every kind of resource that a task may hold on this node, in order."""
         self._at = at
         self._record = TaskRecord(accepted, at)
         self._wait = WaitReporter(at.waiting, lambda: self.status, self._record.note_wait)
@@ -51,7 +52,7 @@ class TaskController:
         self._new_files = NewFiles(at)
         self._is_assigned = True
         self._remark = ""
-        # What was let in before the agent was restarted still is.
+        # Ports that were published before the agent restarted still are.
         self._is_open = lets_connections_in(accepted)
         self._is_over = asyncio.Event()
         if self._record.state.is_terminal:
@@ -65,12 +66,12 @@ class TaskController:
     def status(self) -> TaskStatus:
         return self._record.status
 
-    # -- what the agent tells
+    # -- calls from the agent
 
     def assign(self, fresh: Accepted) -> None:
         """Take a new version of the assignment."""
         self._record.take(fresh)
-        # What one holds may have come only now, after a restart of the agent.
+        # A secret or config may have arrived only now, after a restart of the agent.
         self._new_files.may_have_come = True
         self._wake()
 
@@ -80,9 +81,10 @@ class TaskController:
         self._wake()
 
     async def end(self) -> None:
-        """Have the task stop because the machine goes down, in order, as if managers had asked for it.
+        """Stop the task gracefully for machine shutdown, as if the managers had requested it.
 
-        Returns once it has stopped. One that never ran is only kept from starting: nobody waits for its image.
+        Returns once it has stopped. A task that never ran is only prevented from starting; its image pull is not
+        awaited.
         """
         if self._record.desired < TaskState.SHUTDOWN:
             self._record.want(TaskState.SHUTDOWN)
@@ -91,17 +93,17 @@ class TaskController:
             await self._is_over.wait()
 
     def observe(self, container: pb.Container | None) -> None:
-        """Take what the runtime says of the container; None: it does not exist."""
+        """Record the runtime's latest state of the container; None if it does not exist."""
         self._container.see(container)
         self._woken.set()
 
     def _wake(self) -> None:
-        """Have the controller look at what is wanted; it waits for no image that is not."""
+        """Wake the controller, and cancel the image pull if the task should no longer run."""
         if not self._is_assigned or self._record.desired > TaskState.COMPLETE:
             self._belongings.give_up()
         self._woken.set()
 
-    # -- living
+    # -- main loop
 
     async def run(self) -> None:
         """Drive the task until it is unassigned and gone."""
@@ -193,7 +195,7 @@ class TaskController:
         self._wait.end()
         if given is None:
             return
-        assert given.container is not None, "it is the last that a task is given"
+        assert given.container is not None, "the container is the last resource to be prepared"
         if given.image is not None:
             self._health.image = given.image.image
             self._remark = IMAGE_REMARK + given.image.remark if given.image.remark else ""
@@ -207,13 +209,13 @@ class TaskController:
             self._note(TaskState.STARTING, f"starting: {checks.start_status()[0]}" if is_gated else "starting")
         exposed = self._health.image.exposed_tcp_ports if self._health.image is not None else ()
         expected = frozenset() if is_gated else expected_ports(self._record.accepted, exposed)
-        # Before it starts, so that a port that cannot be had costs no start.
+        # Before the start, so that an unavailable port does not waste a container start.
         self._wait.begin("publishing its ports")
         if expected:
             await self._at.network.check(published_ports(self._record.accepted))
         elif not is_gated:
             await self._open()
-        # A task runs once: not even a power cut may make one forget that its container was started.
+        # A task runs only once: the start of its container must be on disk, even after a power failure.
         self._wait.begin("waiting for the node's disk")
         await self._at.journal.synced()
         self._wait.begin(runtime_wait_reason(self._record.accepted, "start"))
@@ -242,7 +244,7 @@ class TaskController:
         self._is_open = False
 
     async def _stop(self) -> None:
-        # Out of the rules first: new connections go elsewhere while those that there are come to their end.
+        # Remove it from the rules first: new connections go elsewhere while existing ones finish.
         was_open = self._is_open and self._record.state is TaskState.RUNNING
         await self._shut()
         self._health.end()
@@ -261,21 +263,21 @@ class TaskController:
         self._note(TaskState.FAILED, "failed", f"task: unhealthy container{f': {complaint}' if complaint else ''}")
 
     async def _note_end(self, *, was_asked: bool) -> None:
-        # Somebody may remove it while its ports are closed: how it ended is known all the same.
+        # The container may be removed while its ports are being closed; keep its exit status.
         container = self._container.seen
         assert container is not None, "only a container that is there can have ended"
         await self._at.network.unpublish(self.task_id)
         self._note(*final_status(container, was_asked=was_asked))
 
     async def _fail(self, why: str, node_condition: str) -> None:
-        """What failed before it ran is REJECTED, what failed after is FAILED. Nothing of it goes on running."""
+        """A task that fails before it ran is REJECTED, and FAILED afterwards. Its container is stopped."""
         if not self._record.state.is_terminal:
             self._health.end()
             await self._stop_what_runs()
             rejected = self._record.state < TaskState.STARTING
             self._note(TaskState.REJECTED if rejected else TaskState.FAILED, "failed", why, node_condition)
         else:
-            log.error("what a task has left cannot be removed yet", task=self.task_id, reason=why)
+            log.error("failed to clean up after a task; retrying", task=self.task_id, reason=why)
             await asyncio.sleep(RETRY_SECONDS)
         self._woken.set()
 
@@ -291,7 +293,7 @@ class TaskController:
                 return
 
     async def _remove(self) -> None:
-        """Stop what still runs, then take back all that the task holds, and forget it."""
+        """Stop the container, release the task's resources, and remove it from the journal."""
         await self._at.network.unpublish(self.task_id)
         if self._container.is_alive:
             try:
@@ -303,7 +305,7 @@ class TaskController:
         log.info("task removed", task=self.task_id)
 
     def _note_cause(self, why: str) -> None:
-        """Let people see what a task waits for that does not run yet: its registry, or its health check."""
+        """Report what blocks a task that is not running yet: its registry or its health check."""
         if self._record.state in (TaskState.PREPARING, TaskState.STARTING) and self.status.err != why:
             self._note(self._record.state, self.status.message, why)
 

@@ -1,7 +1,7 @@
-"""This node's certificate, which the agent shows: renewed in time.
+"""Renew the node certificate that the agent presents.
 
-It is a worker's on every node. What a manager may do besides is for the manager's own certificate, which its daemon
-keeps to itself (manager/member/certificate.py).
+It is a worker certificate on every node. A manager has a second certificate, which only the manager daemon uses
+(manager/member/certificate.py).
 """
 
 import asyncio
@@ -49,7 +49,9 @@ class Credentials:
         await keep_renewed(self._certificate, self._renew, clock=self._clock, entropy=self._entropy)
 
     async def until_valid(self) -> None:
-        """Wait while the certificate has expired: nobody would accept it. Ends too when the clock is set right."""
+        """Wait while the certificate is expired, since no manager would accept it. Also ends if the clock
+        is corrected.
+        """
         if self._expired_at():
             self._tell_expired("it is being renewed")
         while self._expired_at():
@@ -70,7 +72,7 @@ class Credentials:
         try:
             await self.renew()
         except SwarmError as error:
-            # A session that goes on shows that only this machine's clock is wrong.
+            # An open session shows that only this machine's clock is wrong.
             if self._expired_at() and not self._contact.is_made.is_set():
                 self._tell_expired(f"it is not renewed yet: {error.message}", remedy=error.remedy)
             raise
@@ -83,7 +85,7 @@ class Credentials:
         self._contact.failed(Unavailable(message, remedy=remedy or CLOCKS))
 
     async def renew(self) -> None:
-        """Have a fresh key signed and put it in place. Raises SwarmError."""
+        """Get a new key signed and install it. Raises SwarmError."""
         key, csr = make_csr()
         present = read_certificates(self._directory)
         if not is_valid_at(present.certificate, self._clock.now()):
@@ -97,7 +99,7 @@ class Credentials:
         await self._pool.reconnect()
 
     async def _renewed_late(self, expired: Certificates, csr_pem: str) -> ca_pb2.RenewNodeCertificateResponse:
-        """Ask one manager after the other. Raises what the last one that could be reached has said."""
+        """Try each manager in turn. Raises the error of the last one that was reachable."""
         failure: SwarmError | None = None
         for address in self._pool.addresses:
             try:

@@ -1,4 +1,4 @@
-"""What this machine is, for the scheduler: hostname, platform, capacity, and what its administrator says of it."""
+"""Build the node description for the scheduler: hostname, platform, capacity, and settings from `config.toml`."""
 
 import platform
 import socket
@@ -25,7 +25,7 @@ def allowance_in(settings: NodeSettings) -> Allowance:
 
 
 class DeclaredNode(NamedTuple):
-    """What the administrator says of the machine in `config.toml`."""
+    """What `config.toml` declares about the machine."""
 
     engine_labels: Mapping[str, str] = MappingProxyType({})
     generic: tuple[GenericResource, ...] = ()
@@ -37,7 +37,7 @@ NOTHING_DECLARED = DeclaredNode()
 
 
 def declared_in(settings: NodeSettings, root: Path | None = None) -> DeclaredNode:
-    """Where the settings name no GPU, those count that the node below `root` is found to have."""
+    """If the settings list no GPU, use the GPUs detected under `root`."""
     generic, allowance = settings.node_generic_resources, allowance_in(settings)
     if root is not None and all(piece.kind != GPU for piece in generic) and _may_have_gpus(root):
         from pyswarm.proto.codec.cdi import gpus_among

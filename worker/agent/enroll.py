@@ -1,9 +1,9 @@
-"""Make this machine a node: download the root, check it against the token's digest, have a key signed.
+"""Enrol this machine as a node: download the root CA, verify it against the token's digest, and get a key signed.
 
     echo '{"token": "SWMTKN-1-…", "remote": "10.0.0.1:2377"}' | python -m pyswarm.worker.agent.enroll --root ROOT
 
-A one-shot that pyswarmd runs for `pyswarm join` (docs/reference/seams.md). Writes `certificates.new/` only, and only
-when all has gone well; prints one JSON object with the node's ids and role, or the error with its remedy.
+A one-shot that pyswarmd runs for `pyswarm join` (docs/reference/seams.md). It writes only `certificates.new/`, and only
+on success; it prints one JSON object with the node's ids and role, or the error with its remedy.
 """
 
 import asyncio
@@ -45,8 +45,9 @@ T = TypeVar("T")
 CONNECT_SECONDS = 10.0
 
 ATTEMPTS: Final = 3
-"""How often each step of joining is tried: a manager whose processors are taken may not finish a handshake, and the
-cluster may be without a leader for a moment."""
+"""How often each step of joining is tried: a manager with busy CPUs may not finish a handshake, and the cluster may
+briefly have no leader.
+"""
 
 _BETWEEN_ATTEMPTS: Final = Backoff(first_seconds=0.2, cap_seconds=1.0)
 
@@ -139,10 +140,10 @@ def _check_api_is_reached(host: str, port: int) -> None:
 
 
 async def _patiently(step: Callable[[], Awaitable[T]]) -> T:
-    """Return what `step` does; it is tried again when it is certain that it has done nothing.
+    """Run `step`, and retry it when it certainly had no effect.
 
-    So it is when its connection was not made, or nobody led who could have written what was asked for.
-    Raises Unavailable, which tells the attempts, after `ATTEMPTS` of them; all else at once.
+    That is the case when the connection failed, or when there was no leader to commit the request. Raises Unavailable,
+    with the number of attempts, after `ATTEMPTS` of them; other errors are raised at once.
     """
     attempts = 0
     while True:
@@ -217,9 +218,9 @@ def _check_clock(presented: bytes, clock: Clock) -> None:
 
 
 async def _download(address: str, presented: bytes) -> str:
-    """Ask for the root over a connection whose certificate chain cannot be judged yet.
+    """Download the root CA over a connection whose certificate chain cannot be validated yet.
 
-    gRPC verifies chains always, so the presented certificate itself is the anchor of this one call.
+    gRPC always verifies chains, so the presented certificate itself is the trust anchor for this one call.
     """
     async with open_channel(address, pinned_root_credentials(presented)) as channel:
         stub = ca_pb2_grpc.BootstrapStub(channel)
@@ -228,7 +229,7 @@ async def _download(address: str, presented: bytes) -> str:
 
 
 def main() -> None:
-    """Entry point: JSON options on standard input, JSON answer on standard output."""
+    """Entry point: JSON options on standard input, JSON result on standard output."""
     repair_timeouts()
     one_shot.run(
         lambda paths, options: asyncio.run(enroll(paths, options, SYSTEM_CLOCK)),

@@ -1,8 +1,8 @@
-"""Decide whether a container is well, from its probes (pure): when to probe next, and what a probe's outcome means.
+"""The health check state machine (pure): when to probe next, and what a probe's result means.
 
-A container is STARTING until its first probe passes. It is FAILING after `retries` failures in a row; while it starts,
-failures count once an interval and not within the start period, so it is never given up earlier than by Docker. But it
-is probed at once and then every start interval, so it is seen to be well as early as it is. Times are monotonic.
+A container is STARTING until its first probe passes, and FAILING after `retries` consecutive failures. While it starts,
+failures count once per interval and not within the start period, so it never fails earlier than under Docker. But it is
+probed at once and then every start interval, so it is found healthy as early as possible. Times are monotonic.
 """
 
 from collections.abc import Sequence
@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from pyswarm.proto.model.spec import HealthConfig
 
 OUTPUT_CHARACTERS = 300
-"""Of what a failing probe wrote, what is told to the managers."""
+"""How much of a failing probe's output is reported to the managers."""
 
 
 class HealthState(Enum):
@@ -34,9 +34,9 @@ class Health(Struct, frozen=True):
 
 
 def effective(wanted: HealthConfig, image: HealthConfig, shell: Sequence[str] = ()) -> HealthConfig | None:
-    """Return the probe to make: what the service says, else the image, else Docker's defaults; None for no probe.
+    """Return the effective check: the service's settings, else the image's, else Docker's defaults; None for no check.
 
-    `shell` is the image's SHELL, for whosever line it is.
+    `shell` is the image's SHELL, which applies to the service's command too.
     """
     test = wanted.test or image.test
     if not test or test[0] == "NONE":
@@ -54,7 +54,7 @@ def effective(wanted: HealthConfig, image: HealthConfig, shell: Sequence[str] = 
 
 
 def begun(started_at: float, *, was_passing: bool) -> Health:
-    """Return the health of a container that started then; `was_passing`: we knew it well before we were restarted."""
+    """Return the initial health of a container; `was_passing`: it was healthy before the agent restarted."""
     return Health(HealthState.PASSING if was_passing else HealthState.STARTING, started_at, started_at)
 
 
@@ -73,9 +73,9 @@ def after_probe(health: Health, config: HealthConfig, *, passed: bool, output: s
 
 
 def is_news(before: Health, now: Health) -> bool:
-    """Whether others should hear of it: another verdict, or a container that starts and does not get well.
+    """Whether to report the change: a new verdict, or a failure of a container that is still starting.
 
-    Of the latter the first failure, then each that counts: a check may write something else every time.
+    Of those failures, only the first and each counted one are reported: a check's output may differ every time.
     """
     if now.verdict is not before.verdict:
         return True

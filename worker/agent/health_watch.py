@@ -1,4 +1,4 @@
-"""The checks of one task's container over its life: what they are, when they begin, and that the runtime hears."""
+"""Manage the checks of one task's container: resolve their configuration, start them, and report to the runtime."""
 
 import asyncio
 from collections.abc import Callable
@@ -37,13 +37,13 @@ class HealthWatch:
         """The task's image, once it is there: it may have a health check of its own."""
 
     async def look(self, group: asyncio.TaskGroup) -> Checks:
-        """Return the container's checks; begin them once it runs, and tell the runtime what is new."""
+        """Return the container's checks; start them once it runs, and report changes to the runtime."""
         checks = await self._current(group)
         await self._report(checks)
         return checks
 
     def end(self) -> None:
-        """Probe no more."""
+        """Stop probing."""
         if self._checks is not None:
             self._checks.end()
 
@@ -73,7 +73,7 @@ class HealthWatch:
         return self._checks
 
     async def _look_up_image(self) -> pb.Image:
-        """After a restart of the agent: what the container's image says, which is nothing if it is gone."""
+        """After an agent restart, look up the container's image; an empty one if it is gone."""
         container = self._container.seen
         image = await self._at.images.with_id(container.image_id) if container is not None else None
         return image or pb.Image()
@@ -85,7 +85,7 @@ class HealthWatch:
         return await probe_container(self._at.runtime, self._record.task_id, config, way)
 
     async def _report(self, checks: Checks) -> None:
-        """Let the runtime know what the health check says, when it does not yet: it forgets when it is restarted."""
+        """Report the health status if the runtime does not have it; the runtime loses it when it restarts."""
         container, health = self._container.seen, checks.report()
         if health is None or container is None or not self._container.is_running:
             return
@@ -98,5 +98,5 @@ class HealthWatch:
         except Unavailable:
             raise
         except SwarmError as error:
-            # It has just ended, or the runtime is of an older version: the task is none the worse for it.
+            # The container has just exited, or the runtime is an older version; neither harms the task.
             log.debug("the health of a container was not reported", task=self._record.task_id, reason=error.message)

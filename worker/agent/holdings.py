@@ -1,10 +1,9 @@
-"""What a task has on its node: its image, its network, its files, its container.
+"""A task's resources on its node: image, network, files and container.
 
-They are prepared in this order, each with what those before it have given, and released in the other. An agent that was
-restarted in the middle, or failed halfway, does not know how far it got, and need not: preparing again gives the same,
-and releasing what is not there does nothing.
+They are prepared in this order, each using the results of those before it, and released in reverse. Both operations are
+idempotent, so an agent that restarted or failed halfway need not know how far it got.
 
-Not here: what comes and goes while a container runs, as its open ports and its health checks (`controller.py`).
+What changes while a container runs, such as its published ports and health checks, is in `controller.py`.
 """
 
 import asyncio
@@ -43,23 +42,23 @@ class Given(Struct, frozen=True):
 
 
 class Holding(Protocol):
-    """One thing that tasks have on their node. It keeps nothing about a single one of them."""
+    """One kind of resource that tasks hold on their node. It keeps no per-task state."""
 
     may_take_long: bool
-    """Preparing waits for others, as a registry. It is given up when the task may not run any more."""
+    """Preparing depends on a remote party, such as a registry, and is cancelled when the task should no longer run."""
 
     outlives_its_task: bool
-    """It is kept of a task that has ended, until managers forget that."""
+    """It is retained after the task has ended, until the managers delete the task."""
 
     async def prepare(self, task: Accepted, given: Given) -> Given:
-        """Return what was given so far and what this adds. Raises SwarmError or OSError when it cannot be had."""
+        """Add this resource to what has been prepared so far. Raises SwarmError or OSError if it is unavailable."""
 
     async def release(self, task_id: str) -> None:
-        """Take it back, whatever there is of it."""
+        """Release whatever exists of it."""
 
 
 class ImageHolding:
-    """An image stays when its tasks are gone: others may need it, and `pyswarm image prune` finds what nobody does."""
+    """An image outlives its tasks: others may need it, and `pyswarm image prune` removes unused ones."""
 
     may_take_long = True
     outlives_its_task = True
@@ -73,11 +72,11 @@ class ImageHolding:
         return replace(given, image=await self._images.for_task(reference))
 
     async def release(self, task_id: str) -> None:
-        """Nothing is a single task's."""
+        """An image belongs to no single task."""
 
 
 class AllowanceHolding:
-    """The node's own word on what a task may have: no manager can overrule it."""
+    """Enforces the node policy on a task's privileges; no manager can override it."""
 
     may_take_long = False
     outlives_its_task = False
@@ -92,7 +91,7 @@ class AllowanceHolding:
         return given
 
     async def release(self, task_id: str) -> None:
-        """It has taken nothing."""
+        """There is nothing to release."""
 
 
 class NetworkHolding:
@@ -133,7 +132,7 @@ class FilesHolding:
 
 
 class ContainerHolding:
-    """What a container that has ended wrote can be read until its task is forgotten."""
+    """The logs of an exited container stay readable until its task is deleted."""
 
     may_take_long = False
     outlives_its_task = True
@@ -170,24 +169,24 @@ def runtime_wait_reason(task: Accepted, verb: str) -> str:
 
 
 def holdings(at: Workplace) -> tuple[Holding, ...]:
-    """Return what a task has on this node, in the order in which it is prepared."""
+    """Return the kinds of resources that a task holds, in the order in which they are prepared."""
     return AllowanceHolding(at), ImageHolding(at), NetworkHolding(at), FilesHolding(at), ContainerHolding(at)
 
 
 class Belongings:
-    """What one task holds of them. `may_hold`: an agent before this one may have prepared any of it."""
+    """The resources of one task. `may_hold`: a previous agent may have prepared any of them."""
 
     def __init__(self, task_id: str, all_there_is: Sequence[Holding], *, may_hold: bool) -> None:
         self._task_id = task_id
         self._all = all_there_is
         self._held = len(all_there_is) if may_hold else 0
-        """How many of them may be there, from the first on."""
+        """How many of them may exist, counted from the first."""
         self.must_go = may_hold
-        """Whether any of these goes with the task's end."""
+        """Whether any of these must be released when the task ends."""
         self._waiting: asyncio.Timeout | None = None
 
     async def prepare(self, task: Accepted, report_wait: Callable[[WaitReason], None]) -> Given | None:
-        """Prepare all of it; None when that was given up."""
+        """Prepare all resources; return None if that was cancelled."""
         given = Given(report_wait=report_wait)
         for number, holding in enumerate(self._all, start=1):
             self._held = max(self._held, number)
@@ -208,19 +207,19 @@ class Belongings:
         return given
 
     def give_up(self) -> None:
-        """Wait no longer for what takes long: the task may not run any more."""
+        """Cancel a slow preparation, because the task should no longer run."""
         if self._waiting is not None:
             waiting, self._waiting = self._waiting, None
             waiting.reschedule(asyncio.get_running_loop().time())
 
     async def release_what_must_go(self) -> None:
-        """Take back what a task that has ended needs no longer."""
+        """Release what an ended task no longer needs."""
         for holding in reversed(self._all[: self._held]):
             if not holding.outlives_its_task:
                 await holding.release(self._task_id)
         self.must_go = False
 
     async def release(self) -> None:
-        """Take everything back, also what a power cut had the journal forget."""
+        """Release everything, including what the journal lost in a power failure."""
         for holding in reversed(self._all):
             await holding.release(self._task_id)

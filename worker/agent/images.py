@@ -1,4 +1,4 @@
-"""The images that this node's tasks need, fetched once for all tasks that ask at the same time."""
+"""Pull the images of this node's tasks; concurrent requests for an image share one pull."""
 
 import asyncio
 from contextlib import suppress
@@ -23,7 +23,7 @@ PROGRESS_BYTES_MIN = 100_000
 
 
 class Fetched(Struct, frozen=True):
-    """`remark` is what has gone wrong on its way. `stands_in`: it has the wanted tag, and another digest."""
+    """`remark` describes a problem during the pull. `stands_in`: it has the requested tag but another digest."""
 
     image: pb.Image
     remark: str = ""
@@ -31,9 +31,9 @@ class Fetched(Struct, frozen=True):
 
 
 class Images:
-    """Every pull asks the registry what a tag means now; fifty replicas that start together ask it once or twice.
+    """Every pull resolves the tag at the registry; fifty replicas that start together cause one or two requests.
 
-    An image with a digest is asked of other nodes first, where managers have named some.
+    An image with a digest is requested from peer nodes first, if the managers have named any.
     """
 
     def __init__(self, runtime: RuntimePort, layers: LayersPart | None = None) -> None:
@@ -47,21 +47,21 @@ class Images:
         return self._statuses.setdefault(reference, PullStatus(reference))
 
     async def pull(self, reference: str) -> pb.Image:
-        """Make an image present and return it: what the registry has now, else the one that is here.
+        """Pull an image and return it: the registry's current one, else the local copy.
 
-        Raises SwarmError when it cannot be had and is not here.
+        Raises SwarmError if the pull fails and there is no local copy.
         """
         return (await self.have(reference)).image
 
     async def have(self, reference: str) -> Fetched:
-        """As `pull`, with what is to be said of it."""
+        """Like `pull`, but also returns the remarks about it."""
         turns = self._turns.get(reference)
         if turns is None:
             turns = self._turns[reference] = SharedTurns(lambda: self._fetched(reference))
         return await turns.outcome()
 
     async def for_task(self, reference: str) -> Fetched:
-        """As `have`. Where a firewall keeps an image of the cluster away, one that was loaded here by its tag does."""
+        """Like `have`. If a firewall blocks a cluster image, fall back to one that was loaded locally under its tag."""
         try:
             return await self._have_unless_stalled(reference)
         except OutOfReach as error:
@@ -108,13 +108,13 @@ class Images:
         return Fetched(local, f"{reason}; it runs this node's own copy", stands_in=_lacks_name(local, reference))
 
     async def keep(self, reference: str) -> None:
-        """See to it that an image is here by this name. One that is causes no pull, and so no event of one."""
+        """Ensure that an image exists under this name. An existing one causes no pull, and so no pull event."""
         name = str(parse_reference(reference))
         if not any(name in image.references for image in await self._runtime.images()):
             await self.have(reference)
 
     async def with_id(self, image_id: str) -> pb.Image | None:
-        """Return an image that is here by its id."""
+        """Return a local image by its id."""
         return next((image for image in await self._runtime.images() if image.id == image_id), None)
 
     async def _fetched(self, reference: str) -> Fetched:

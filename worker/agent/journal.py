@@ -1,13 +1,12 @@
-"""What the agent must remember over its own death: the tasks it accepted, what to run for them, and how far they got.
+"""The agent's task journal: accepted tasks, their specs and their statuses, persisted across restarts.
 
-One file to which a line is added for whatever happens to a task, so that tasks go on after a restart with no manager in
-reach. A line outlives this process as soon as it was written. It outlives the machine once it is on the disk, which
-tasks that start together wait for together (`synced`). When the file holds far more than what still counts, it is
-written anew, aside, and renamed.
+An append-only file with one line per change, so that tasks continue after a restart even with no manager reachable. A
+line survives a process crash once it is written, and a power failure once it is synced; tasks that start together share
+one fsync (`synced`). When the file is mostly garbage, it is compacted into a temporary file and renamed.
 
-A line is a JSON object: `accepted` begins a task or changes what is wanted of it, `status` says how far the task `id`
-got, and an `id` alone that it is gone. What stood in the file of a task that is gone is written over at once: its
-environment may hold a password.
+Each line is a JSON object: `accepted` adds a task or changes its assignment, `status` updates the status of task `id`,
+and an `id` alone deletes it. The lines of a deleted task are overwritten at once, because its environment may hold a
+password.
 """
 
 import asyncio
@@ -28,7 +27,7 @@ from pyswarm.worker.agent.turns import SharedTurns
 log = get_logger(__name__)
 
 GARBAGE_BYTES_MAX = 4 * 1024 * 1024
-"""How much the file may grow before it is written anew; more when what still counts is more."""
+"""The file size above which it is compacted; the limit is higher when there is more live data."""
 
 
 class Accepted(Struct, frozen=True, omit_defaults=True):
@@ -40,7 +39,7 @@ class Accepted(Struct, frozen=True, omit_defaults=True):
     service_name: str = ""
     status: TaskStatus = TaskStatus()
     is_shut: bool = False
-    """It runs, but was seen not to be ready: it gets no connections, also after a restart of the agent."""
+    """It runs but failed its readiness check: it gets no connections, even after a restart of the agent."""
 
 
 class _Line(Struct, frozen=True, omit_defaults=True):
@@ -58,11 +57,11 @@ class Journal:
         self._live = _read(self._path)
         self._size = self._size_anew = 0
         self._places: dict[str, list[tuple[int, int]]] = {}
-        """Where in the file tasks were accepted: the first byte, and how many."""
+        """The offset and length of each task's `accepted` lines."""
         try:
             self._file = self._written_anew()
         except OSError as error:
-            log.warning("the journal cannot be written anew and is added to", file=self._path, reason=error)
+            log.warning("failed to compact the task journal; appending to it", file=self._path, reason=error)
             self._file = self._opened()
         self._syncs = SharedTurns(self._sync)
 
@@ -71,7 +70,7 @@ class Journal:
         return [self._live[task_id] for task_id in sorted(self._live)]
 
     def write(self, accepted: Accepted) -> None:
-        """Remember a task as it is now. Raises OSError when the disk refuses: then it is remembered as it was."""
+        """Persist a task. Raises OSError if the write fails; the journal then keeps the previous version."""
         known = self._live.get(accepted.task.id)
         if known is not None and replace(known, status=accepted.status) == accepted:
             self._append(_Line(accepted.task.id, status=accepted.status))
@@ -82,13 +81,13 @@ class Journal:
         self._live[accepted.task.id] = accepted
 
     def remove(self, task_id: str) -> None:
-        """Forget a task. When the disk refuses, the next agent finds that it is gone, and managers say so too."""
+        """Delete a task. If the write fails, the next agent finds that it is gone, and the managers confirm that."""
         if self._live.pop(task_id, None) is not None:
             try:
                 self._append(_Line(task_id))
                 self._write_over(self._places.pop(task_id, ()), _Line(task_id))
             except OSError as error:
-                log.warning("the journal does not say that a task is gone", task=task_id, reason=error)
+                log.warning("failed to record a task's removal in the journal", task=task_id, reason=error)
 
     async def synced(self) -> None:
         """Wait until everything written so far is on the disk. Raises OSError when it refuses."""
@@ -106,8 +105,8 @@ class Journal:
             raise
 
     def _write_over(self, places: Iterable[tuple[int, int]], line: _Line) -> None:
-        """Put a line that says less where others stood. One that a power cut tears in two counts as damaged."""
-        # Not through the journal's own descriptor: what that writes goes to the end of the file.
+        """Overwrite earlier lines with a shorter one. A line torn by a power failure counts as damaged."""
+        # Not through the journal's descriptor, which is O_APPEND.
         file = os.open(self._path, os.O_WRONLY | os.O_CLOEXEC)
         try:
             for begin, length in places:
@@ -116,19 +115,19 @@ class Journal:
             os.close(file)
 
     async def _sync(self) -> None:
-        # Of this file only what is new: no other turn is under way, so nobody replaces it meanwhile.
+        # No other sync is in progress, so the file is not replaced meanwhile.
         await asyncio.to_thread(os.fdatasync, self._file)
         if self._size > max(GARBAGE_BYTES_MAX, 2 * self._size_anew):
             try:
                 old, self._file = self._file, self._written_anew()
             except OSError as error:
-                log.warning("the journal cannot be written anew and grows on", file=self._path, reason=error)
+                log.warning("failed to compact the task journal; it keeps growing", file=self._path, reason=error)
                 self._size_anew = self._size
             else:
                 os.close(old)
 
     def _written_anew(self) -> int:
-        """Write what still counts to a file of its own, put it in place, and return its descriptor."""
+        """Write the live tasks to a temporary file, rename it into place, and return its descriptor."""
         aside = self._path.with_suffix(".new")
         file = os.open(aside, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_APPEND | os.O_CLOEXEC, 0o600)
         try:
@@ -147,7 +146,7 @@ class Journal:
         return file
 
     def _opened(self) -> int:
-        """Return a descriptor of the file as it is, which goes on with a line of its own."""
+        """Open the existing file for appending, and terminate an incomplete last line."""
         file = os.open(self._path, os.O_RDWR | os.O_CREAT | os.O_APPEND | os.O_CLOEXEC, 0o600)
         self._size = os.fstat(file).st_size
         if self._size and os.pread(file, 1, self._size - 1) != b"\n":
@@ -157,9 +156,10 @@ class Journal:
 
 
 def _read(path: Path) -> dict[str, Accepted]:
-    """Return the tasks that a journal holds. A line that cannot be read is named in the log.
+    """Return the tasks in a journal. Unreadable lines are logged.
 
-    After a power cut the last lines may be torn or missing: nothing was done on their account that may not be repeated.
+    After a power failure the last lines may be torn or missing; everything that was done based on them is safe to
+    repeat.
     """
     live: dict[str, Accepted] = {}
     if not path.exists():

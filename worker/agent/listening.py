@@ -1,7 +1,7 @@
-"""Give a program that was just started time to listen, before connections are dealt to it.
+"""Wait for a newly started program to listen before it is added to load balancing.
 
-Without a health check nothing says when it is ready, and whoever came too early would be refused. The kernel's tables
-are read, so the program sees no connection that no client made.
+Without a health check nothing signals readiness, and early clients would be refused. This reads the kernel's socket
+tables, so the program sees no probe connections.
 """
 
 import asyncio
@@ -9,7 +9,7 @@ from collections.abc import Callable, Collection
 from pathlib import Path
 
 WAIT_SECONDS_MAX = 3.0
-"""Then connections are let in all the same: the program may never listen. A slower one needs a health check."""
+"""After this, connections are let in anyway, since the program may never listen. A slower one needs a health check."""
 
 _PAUSE_FIRST_SECONDS = 0.002
 _PAUSE_MAX_SECONDS = 0.1
@@ -19,7 +19,7 @@ _LISTENS = "0A"
 
 
 async def until_listening(pid: int, ports: Collection[int], *, goes_on: Callable[[], bool]) -> None:
-    """Return once the network of process `pid` has a listener on one of these TCP ports, or it is of no use to wait."""
+    """Return once the network namespace of `pid` has a listener on one of these TCP ports, or waiting is pointless."""
     now = asyncio.get_running_loop().time
     deadline, pause = now() + WAIT_SECONDS_MAX, _PAUSE_FIRST_SECONDS
     while goes_on() and now() < deadline:

@@ -1,5 +1,6 @@
-"""Read one task's log for who asked for it. Who follows it waits for a container that is about to be created, and for a
-runtime that is being restarted; nothing is told twice."""
+"""Read one task's log for a subscriber. When following, wait for a container that is about to be created and for a
+restarting runtime; no line is sent twice.
+"""
 
 import asyncio
 from collections.abc import AsyncIterator
@@ -14,7 +15,7 @@ RETRY_SECONDS = 1.0
 
 
 class Arrivals:
-    """Tells when containers are there. All who wait share one watch, which is open only while somebody does."""
+    """Waits for containers to exist. All waiters share one watch, which is open only while there are any."""
 
     def __init__(self, runtime: RuntimePort) -> None:
         self._runtime = runtime
@@ -52,7 +53,7 @@ class Arrivals:
 async def read_log(
     runtime: RuntimePort, arrivals: Arrivals, task_id: str, options: pb.LogOptions
 ) -> AsyncIterator[pb.LogMessage]:
-    """Yield what a task wrote, many lines in a message; why there is no more, as a note."""
+    """Yield a task's output, many lines per message; an error ends it with a note."""
     told, tail, since = ToldLines(), options.tail, options.since
     while True:
         try:

@@ -1,6 +1,6 @@
-"""Publish the output of this node's tasks to the managers that ask for it.
+"""Publish the logs of this node's tasks to the managers that subscribe to them.
 
-Their questions about paths come over the same stream, and are handed to `path_answers.py`.
+Path queries arrive on the same stream and are passed to `path_answers.py`.
 """
 
 import asyncio
@@ -23,8 +23,7 @@ log = get_logger(__name__)
 
 RETRY_SECONDS = 1.0
 MESSAGES_AHEAD_MAX = 2
-"""Read ahead of what the managers take, of some 1 MiB each; a slow reader holds the publisher back, never the
-container."""
+"""Messages of about 1 MiB each that are read ahead; a slow reader blocks the publisher, never the container."""
 LINES_AT_ONCE_MAX = 500
 """Lines in a message to managers or clients that take them one by one."""
 
@@ -33,7 +32,7 @@ class LogPublisher:
     """Listens for subscriptions and serves each in a task of its own."""
 
     def __init__(self, *, pool: ManagerPool, runtime: RuntimePort, has_contact: asyncio.Event) -> None:
-        """`has_contact` is set while this node has a session: without one, nobody listens to it."""
+        """`has_contact` is set while this node has a session; without one it gets no subscriptions."""
         self._pool = pool
         self._runtime = runtime
         self._has_contact = has_contact
@@ -78,7 +77,7 @@ class LogPublisher:
         try:
             await stub.PublishLogs(self._messages(order))
         except NotFound:
-            log.debug("nobody reads this subscription any more", subscription=order.id)
+            log.debug("the log subscription has no reader any more", subscription=order.id)
         except SwarmError as error:
             log.warning("logs could not be published", subscription=order.id, reason=error.message)
 

@@ -1,6 +1,6 @@
-"""What an agent says about networks within one session: that news are in force, and what keeps packets from their way.
+"""Report network state within one session: receipts for applied updates, and connectivity problems.
 
-Neither is said to managers that have not asked, as older ones never do. Tasks and heartbeats wait for neither.
+Neither is sent unless the managers request it, which older ones never do. Neither blocks tasks or heartbeats.
 """
 
 import asyncio
@@ -13,7 +13,7 @@ from pyswarm.proto.v1 import types_pb2
 from pyswarm.worker.agent.stream import SessionStream
 
 LOOK_SECONDS = 1.0
-"""How often it is looked whether the node's troubles are others."""
+"""How often the node's network problems are checked for changes."""
 
 Troubles = Callable[[], tuple[NetworkTrouble, ...]]
 
@@ -22,12 +22,12 @@ class NetworkTalk:
     def __init__(
         self, stream: SessionStream, *, in_force: Callable[[], Awaitable[None]], troubles: Troubles | None
     ) -> None:
-        """`in_force` returns once all news that the agent has taken are."""
+        """`in_force` returns once all updates that the agent has received are applied."""
         self._stream = stream
         self._in_force = in_force
         self._troubles = troubles
         self._owed = 0
-        """The number of the last assignments that want a receipt and have none."""
+        """The sequence number of the latest assignments that still need a receipt."""
 
     def heard(self, group: asyncio.TaskGroup, *, has_place: bool, receipt: int) -> None:
         """The agent has taken assignments; `receipt` is their number if one is wanted. `group` is the session's."""

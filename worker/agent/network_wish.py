@@ -1,4 +1,4 @@
-"""What a task asks of its node's network (pure)."""
+"""Derive a task's network request from its spec (pure)."""
 
 from collections.abc import Collection
 
@@ -10,7 +10,7 @@ from pyswarm.worker.network.wiring import Place, Wish
 
 def wish_of(accepted: Accepted) -> Wish:
     stored = [network for network in accepted.spec.networks if network.network_id not in BUILT_IN]
-    # One that has ended may have given its addresses back.
+    # A task that has ended may have released its addresses.
     places = zip(stored, accepted.task.addresses, strict=False)
     return Wish(
         accepted.task.id,
@@ -23,23 +23,23 @@ def wish_of(accepted: Accepted) -> Wish:
 
 
 def published_ports(accepted: Accepted) -> list[tuple[str, int, int]]:
-    """Return (protocol, published, target) of each published port. On the machine's network they mean nothing."""
+    """Return (protocol, published, target) of each published port; none on the host network."""
     if _built_in(accepted) == HOST:
         return []
     return [(p.protocol, p.published_port, p.target_port) for p in accepted.ports if p.published_port]
 
 
 def is_dealt_to(accepted: Accepted) -> bool:
-    """Whether a task gets connections that could as well go to another one: by a virtual address, or the mesh."""
+    """Whether a task gets load-balanced connections, through a virtual IP or the routing mesh."""
     if _built_in(accepted) == HOST:
         return False
     return bool(accepted.task.addresses) or any(p.publish_mode is PublishMode.INGRESS for p in accepted.ports)
 
 
 def expected_ports(accepted: Accepted, exposed: Collection[int]) -> frozenset[int]:
-    """Return the TCP ports on one of which a task that is dealt connections is expected to listen.
+    """Return the TCP ports on one of which a load-balanced task is expected to listen.
 
-    Those that it publishes; else those that its image exposes, unless the service runs a command of its own in it.
+    These are its published ports; else those that its image exposes, unless the service overrides the command.
     """
     if not is_dealt_to(accepted):
         return frozenset()

@@ -1,4 +1,4 @@
-"""Give a container that runs the newest versions of its secrets and configs, where its service wants them in place."""
+"""Update the secrets and configs of a running container in place, if its service requests that."""
 
 from pyswarm.proto.errors import SwarmError, Unavailable
 from pyswarm.proto.log import get_logger
@@ -10,16 +10,16 @@ log = get_logger(__name__)
 
 
 class NewFiles:
-    """Of one task. `may_have_come`: its files may be of another version than what the managers have told."""
+    """One per task. `may_be_stale`: its files may differ from the versions that the managers sent."""
 
     def __init__(self, at: Workplace) -> None:
         self._at = at
         self.may_have_come = False
         self._signals_due: set[str] = set()
-        """What its container is still to hear of files that were replaced."""
+        """The signals still to be sent to the container for replaced files."""
 
     async def put_in_place(self, task: Accepted) -> None:
-        """Replace files that are of another version, and tell the container. Raises Unavailable: try again."""
+        """Replace outdated files and signal the container. Raises Unavailable if the caller should retry."""
         if self.may_have_come:
             self.may_have_come = False
             values = values_of(task, self._at.node_id, self._at.node)
@@ -33,6 +33,8 @@ class NewFiles:
             except Unavailable:
                 raise
             except SwarmError as error:
-                # It has just ended: its end is told by the watch.
-                log.warning("a container was not told of its new files", task=task.task.id, reason=error.message)
+                # It has just exited, which the watch will report.
+                log.warning(
+                    "failed to signal a container after replacing its files", task=task.task.id, reason=error.message
+                )
             self._signals_due.discard(signal)

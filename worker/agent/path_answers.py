@@ -1,4 +1,4 @@
-"""Tell the managers which of some paths this node does not have. Nothing is read or told of those that it has."""
+"""Answer the managers' queries about which paths are missing on this node. Existing paths are not read or described."""
 
 import asyncio
 import os
@@ -16,25 +16,25 @@ log = get_logger(__name__)
 ANSWER_SECONDS = 3.0
 """No manager waits longer."""
 LOOKS_AT_ONCE_MAX = 8
-"""A look into a file system whose server is gone keeps its thread until the server is back."""
+"""A stat on a file system whose server is down blocks its thread until the server is back."""
 
 
 class PathAnswers:
-    """A node that cannot tell in time says nothing: to the managers it is unknown then."""
+    """A node that cannot answer in time sends nothing, and the managers treat the result as unknown."""
 
     def __init__(self) -> None:
         self._threads = threading.Semaphore(LOOKS_AT_ONCE_MAX)
 
     async def answer(self, question: needs_pb2.PathQuestion, stub: "logs_pb2_grpc.LogBrokerAsyncStub") -> None:
         if not self._threads.acquire(blocking=False):
-            log.warning("a question about paths is not answered: earlier looks have not ended")
+            log.warning("ignoring a path query: earlier checks are still blocked")
             return
         try:
             async with asyncio.timeout(ANSWER_SECONDS):
                 missing = await in_own_thread(partial(self._missing, list(question.paths)), name="look at paths")
                 await stub.AnswerPaths(needs_pb2.PathAnswer(question_id=question.id, missing=missing))
         except (SwarmError, TimeoutError) as error:
-            log.warning("a question about paths is not answered", reason=str(error) or "it took too long")
+            log.warning("failed to answer a path query", reason=str(error) or "it took too long")
 
     def _missing(self, paths: Sequence[str]) -> list[str]:
         try:
@@ -44,7 +44,7 @@ class PathAnswers:
 
 
 def _is_missing(path: str) -> bool:
-    """Links are followed, as a mount does. A path that cannot be looked at may well be there."""
+    """Symlinks are followed, as in a mount. A path that cannot be checked may still exist."""
     try:
         os.stat(path)
     except (OSError, ValueError) as error:

@@ -1,7 +1,7 @@
-"""Make probes: execute a program in the container, ask over HTTP, or open a TCP connection to its address.
+"""Health probes: execute a command in the container, send an HTTP request, or open a TCP connection to it.
 
-What an outcome means is `health.py`'s to decide. A probe that could not be made (the runtime is away, the container has
-just ended or is paused) says nothing about the container, and is told apart from one that failed.
+`health.py` interprets the results. A probe that could not run (the runtime is down, the container has just exited or is
+paused) is distinguished from one that failed, and does not count.
 """
 
 import asyncio
@@ -40,7 +40,7 @@ Way = Callable[[], Awaitable[tuple[str, socket.socket]]]
 
 
 class Prober:
-    """Probes one container as its config says, until cancelled; `changed` is called when there is news."""
+    """Probes one container until cancelled, and calls `changed` for each change that should be reported."""
 
     def __init__(self, config: HealthConfig, health: Health, probe: Probe, changed: Callable[[], None]) -> None:
         self.health = health

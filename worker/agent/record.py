@@ -1,7 +1,6 @@
-"""What is known of one task on its node: as it was assigned, and how far it got.
+"""The local record of one task: its assignment and its observed status.
 
-Whatever changes of it is written into the journal and told to the managers. States only grow, and so does what managers
-want of a task.
+Every change is journaled and reported to the managers. Both the observed and the desired state only move forward.
 """
 
 from msgspec.structs import replace
@@ -54,7 +53,7 @@ class TaskRecord:
             self._remember()
 
     def want(self, desired: TaskState) -> None:
-        """Want something of the task that managers have not asked for. It is remembered with its next state."""
+        """Set a desired state locally, without the managers. It is journaled with the next state change."""
         self.accepted = replace(self.accepted, task=replace(self.accepted.task, desired_state=desired))
 
     def note(
@@ -62,7 +61,8 @@ class TaskRecord:
     ) -> None:
         """Record a state, then report it.
 
-        Raises OSError when one that the container's start depends on cannot be remembered: then it is not begun.
+        Raises OSError if a state that the container's start depends on cannot be journaled; the container is then not
+        started.
         """
         assert state >= self.state, f"task {self.task_id} cannot go from {self.state} back to {state}"
         status = TaskStatus(
@@ -81,7 +81,7 @@ class TaskRecord:
             self.accepted = replace(self.accepted, status=status)
             self._remember()
         self._report(self.task_id, status)
-        # The states on the way are the managers' to show; a line for each took as long as the journal's.
+        # The managers show intermediate states; logging each one took as long as journaling it.
         tell = log.info if state >= TaskState.RUNNING else log.debug
         tell("task moved", task=self.task_id, state=state.name.lower(), **({"err": err} if err else {}))
 
@@ -100,15 +100,15 @@ class TaskRecord:
         self._journal.remove(self.task_id)
 
     def _remember(self) -> None:
-        """Write what the next agent would find out without it too: from the container and from the managers."""
+        """Journal the task, best effort: the next agent can also recover this from the container and the managers."""
         try:
             self._journal.write(self.accepted)
         except OSError as error:
-            log.warning("a task cannot be remembered as it is", task=self.task_id, reason=error)
+            log.warning("failed to write a task to the journal", task=self.task_id, reason=error)
 
 
 def lets_connections_in(accepted: Accepted) -> bool:
-    """Whether a task had its ports open when it was last written of."""
+    """Whether a task's ports were published when it was last journaled."""
     return accepted.status.state is TaskState.RUNNING and not accepted.is_shut
 
 
@@ -124,7 +124,7 @@ def _told_of(container: pb.Container | None) -> ContainerStatus | None:
 
 
 def _with_files(held: TaskSpec, told: TaskSpec) -> TaskSpec | None:
-    """Return the spec with the files that managers tell; None when these are the same."""
+    """Return the spec with the files that the managers sent; None if they are unchanged."""
     before, after = held.container_spec, told.container_spec
     if (before.secrets, before.configs) == (after.secrets, after.configs):
         return None

@@ -1,7 +1,7 @@
-"""What is still to be told to the managers: the latest status of each task, until it was acknowledged.
+"""The queue of task status reports: the latest status of each task, until the managers acknowledge it.
 
-That a task runs, or has ended, is told at once. How far it is on its way there may wait a moment for more: most tasks
-pass through several states within it, and each report is a write that all managers make durable.
+RUNNING and terminal states are sent at once. Intermediate states are batched briefly: most tasks pass through several
+within that time, and each report is a write that all managers make durable.
 """
 
 import asyncio
@@ -35,13 +35,13 @@ class Reporter:
         self._is_silent = True
 
     async def take(self) -> dict[str, TaskStatus]:
-        """Wait for something to report and return all of it; give back what could not be sent."""
+        """Wait for pending statuses and return them all. The caller requeues what it cannot send."""
         await self._something.wait()
         try:
             async with asyncio.timeout(GATHER_SECONDS):
                 await self._urgent.wait()
         except TimeoutError:
-            pass  # nothing has come that cannot wait: what is there is told
+            pass  # nothing urgent arrived: send what is pending
         self._something.clear()
         self._urgent.clear()
         taken, self._waiting = self._waiting, {}

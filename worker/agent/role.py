@@ -1,9 +1,9 @@
-"""Have pyswarmd make this node what the managers want it to be: a worker alone, or a manager too.
+"""Reconcile this node's role: have pyswarmd start or stop the manager after a promotion or demotion.
 
-Told is the newest wish, again and again until pyswarmd has answered: an answer can be lost while what was asked for is
-done, and sessions end just when roles change, because managers end then. For the same reason a node may hear nothing of
-a demotion that was taken back at once. So it is told how often it was promoted: after another promotion the manager
-that it runs is not a member any more, and a new one has to join in its place.
+The latest desired role is sent repeatedly until pyswarmd responds: a response can be lost although the change was made,
+and sessions end exactly when roles change, because managers stop then. For the same reason a node may miss a demotion
+that was reverted at once. It is therefore sent its promotion count: after another promotion its running manager is no
+longer a Raft member, and a new one has to join in its place.
 """
 
 import asyncio
@@ -22,7 +22,7 @@ BACKOFF = Backoff(first_seconds=0.2, cap_seconds=5.0)
 
 @dataclass(frozen=True)
 class RoleStanding:
-    """What a node is in its cluster; `promotions` counts how often it became a manager after it had joined."""
+    """A node's role; `promotions` counts how often it became a manager after it had joined."""
 
     role: Role
     promotions: int = 0
@@ -32,7 +32,7 @@ class NodeRole:
     def __init__(
         self, standing: RoleStanding, *, settle: Callable[[RoleStanding], Awaitable[bool]], entropy: Entropy
     ) -> None:
-        """`settle` asks pyswarmd to make the node that, and returns whether it has."""
+        """`settle` asks pyswarmd to apply a role, and returns whether it has."""
         self._settled: RoleStanding | None = standing
         """None while it is not known, because pyswarmd was asked and has not answered."""
         self._wanted = standing
@@ -46,14 +46,14 @@ class NodeRole:
         return self._settled is None or self._settled.role is Role.MANAGER
 
     def want(self, standing: RoleStanding) -> None:
-        """What the managers say now; earlier wishes that were not fulfilled are forgotten."""
+        """Set the desired role, replacing any that has not been applied yet."""
         if standing != self._wanted:
             log.info("the managers want another role", role=standing.role.name.lower(), promotions=standing.promotions)
             self._wanted = standing
         self._is_wanted.set()
 
     async def run(self) -> None:
-        """See to it until cancelled."""
+        """Reconcile until cancelled."""
         attempt = 0
         while True:
             if self._settled == self._wanted:

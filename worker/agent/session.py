@@ -1,11 +1,11 @@
-"""The agent's connection to the managers: one session at a time, opened again whenever it ends.
+"""The agent's dispatcher session: one at a time, reopened whenever it ends.
 
-Within a session: heartbeats at the period the managers name, the assignment stream, and reports, which count as
-heartbeats. Whatever fails ends the session; the next one begins with all statuses and a COMPLETE set, so nothing
-depends on what was lost. How long an answer is waited for is said in `proto/silence.py`.
+A session carries heartbeats at the period that the managers set, the assignment stream, and status reports, which count
+as heartbeats. Any failure ends the session; the next one starts with all statuses and a COMPLETE set, so nothing
+depends on lost messages. The timeouts are defined in `proto/silence.py`.
 
-The node's conditions are sent when a session opens, and after a change with the next report or an early heartbeat.
-A machine that is refused as a copy of another node gives up the tasks that it found on its disk.
+The node's conditions are sent when a session opens, and after a change with the next report or an early heartbeat. A
+machine that is rejected as a clone of another node drops the tasks that it found on its disk.
 """
 
 import asyncio
@@ -52,12 +52,14 @@ log = get_logger(__name__)
 RPC_SECONDS = 5.0
 
 REPORTS_APART_SECONDS_MAX = 2.0
-"""After a report the next one waits for as long as the managers took to answer, up to this, or for as long as they say:
-when thousands of agents have something to tell at once, each of them tells more at a time."""
+"""After a report, the next waits as long as the managers took to respond, up to this limit, or as long as they request:
+when thousands of agents report at once, each sends larger batches.
+"""
 
 REPORT_SECONDS = 60.0
-"""How long reports may take to be written: what is slow may be the disk, and whether the line is is for heartbeats to
-find out. To open another session would only have everything reported again."""
+"""How long the managers may take to commit reports. Their disk may be slow, and heartbeats already detect a dead
+connection. A new session would only report everything again.
+"""
 
 CONDITIONS_POLL_SECONDS = 0.5
 """How soon a change of the node's conditions is noticed."""
@@ -66,8 +68,9 @@ TIME_APART_SECONDS = 30.0
 """How often the leader is sent this machine's time while the clock does not jump: it may drift."""
 
 RECONNECT_SECONDS = 5.0
-"""For so long after a session the next is tried whatever `may_try` says. If only this machine's clock is wrong, the
-connection that is open still works, and no new one would."""
+"""For this long after a session, the next one is tried regardless of `may_try`. If only this machine's clock is wrong,
+the open connection still works, whereas a new one would not.
+"""
 
 T = TypeVar("T")
 
@@ -149,7 +152,7 @@ class Sessions:
             except* grpc.aio.UsageError:
                 log.warning("the channel was closed under the session", manager=self._pool.address)
             attempt = 0 if self._session_id else attempt + 1
-            # A node that was removed asks ever more rarely: what is refused today is tomorrow.
+            # A removed node retries less and less often, since the rejection is permanent.
             refused_pauses = DUPLICATE_PAUSES if self._contact.is_duplicate else REFUSED_PAUSES
             delays, count = (refused_pauses, refusals) if refusals else (pauses(self._period_seconds), attempt)
             if refusals and self._contact.is_duplicate:
@@ -163,10 +166,10 @@ class Sessions:
             self._agent.take(read_assignments(pb.AssignmentsMessage(type=pb.AssignmentsMessage.COMPLETE)))
 
     def _must_move_on(self, error: SwarmError) -> bool:
-        """Whether another manager is to be asked next.
+        """Whether to try another manager next.
 
-        One that ended an open session answers: a new leader is being elected, and it will know it. Were every agent to
-        change its manager whenever the leader changes, the new one would be buried under their handshakes.
+        A manager that ended an open session is still responsive: a new leader is being elected, and it will learn
+        which. If every agent switched managers on each leader change, their handshakes would overload the new leader.
         """
         if isinstance(error, Unreachable | PermissionDenied):
             # A refusal may be for the certificate that this connection was opened with, or from a wrong clock.
@@ -174,27 +177,28 @@ class Sessions:
         return isinstance(error, Unavailable | NotLeader) and not self._session_id
 
     def open_no_more(self) -> None:
-        """The node leaves: the present session is its last. In another one it would be given its tasks again."""
+        """Make the current session the last, because the node is leaving. A new one would assign its tasks again."""
         self._is_leaving = True
 
     async def say_goodbye(self, *, for_good: bool) -> None:
-        """Tell the managers that this node goes. Raises SwarmError when they cannot be told."""
+        """Notify the managers that this node is leaving. Raises SwarmError if they are unreachable."""
         stub = dispatcher_pb2_grpc.DispatcherStub(self._pool.channel())
         await stub.Leave(pb.LeaveRequest(session_id=self._session_id, for_good=for_good), timeout=RPC_SECONDS)
 
     async def withdraw(self) -> None:
-        """Return once other nodes send this one's tasks no new connections. Raises SwarmError when managers cannot see
-        to that."""
+        """Return once other nodes send no new connections to this node's tasks. Raises SwarmError if the managers
+        cannot ensure that.
+        """
         stub = dispatcher_pb2_grpc.DispatcherStub(self._pool.channel())
         await stub.Withdraw(pb.WithdrawRequest(session_id=self._session_id), timeout=RPC_SECONDS)
 
     async def announce_restart(self) -> None:
-        """Tell the managers that this agent ends and comes back. Raises SwarmError when they cannot be told."""
+        """Notify the managers that this agent is restarting. Raises SwarmError if they are unreachable."""
         stub = dispatcher_pb2_grpc.DispatcherStub(self._pool.channel())
         await stub.Pause(pb.PauseRequest(session_id=self._session_id), timeout=ANNOUNCEMENT_SECONDS)
 
     async def _session(self) -> None:
-        """Open a session and live in it; always ends by raising."""
+        """Open a session and run it; always ends by raising."""
         stream = SessionStream(dispatcher_pb2_grpc.DispatcherStub(self._pool.channel()))
         try:
             await self._open(stream)
@@ -235,7 +239,7 @@ class Sessions:
         await self._on_message(first)
 
     async def _opened(self, stream: SessionStream) -> pb.SessionMessage:
-        """Return the first message of the open session; until then a busy manager says that the node stands in line."""
+        """Return the first message of the open session; until then, a busy manager reports that the node is queued."""
         patience = self._opening_seconds
         while True:
             async with asyncio.timeout(patience):
@@ -360,7 +364,7 @@ class Sessions:
             await asyncio.sleep(max(answer.apart_seconds, min(took, REPORTS_APART_SECONDS_MAX)))
 
     async def _written(self, stream: SessionStream) -> pb.UpdateTaskStatusResponse:
-        """Return what the managers say once reports are written. Raises Unreachable when they do not."""
+        """Return the managers' response once the reports are committed. Raises Unreachable on timeout."""
         try:
             async with asyncio.timeout(REPORT_SECONDS):
                 return await stream.reports.get()
@@ -369,9 +373,10 @@ class Sessions:
 
 
 async def _within(seconds: float, answer: Awaitable[T], told_at: Callable[[], float]) -> T:
-    """Return `answer`; raise TimeoutError when there is none while this process ran for so long.
+    """Await `response`; raise TimeoutError after this process has run for `seconds` without it.
 
-    `told_at` is when anything else last came the same way: while that goes on it is not the line that is slow.
+    `last_received_at` returns when any other message last arrived on the stream; while messages arrive, the connection
+    is not the problem.
     """
     loop = asyncio.get_running_loop()
     looks_max = max(1, round(seconds / LOOK_SECONDS))

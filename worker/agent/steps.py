@@ -1,7 +1,7 @@
-"""Decide what to do next for one task: the table of a task's life on its node (pure).
+"""The task state machine (pure): choose the next step for one task on its node.
 
-Given what managers want, how far the task got, and what the runtime says of its container. The edge (`controller.py`)
-does it, notes the new state and asks again, until the answer is WAIT.
+The inputs are the desired state, the observed state and the container's state. `controller.py` executes the step,
+records the new state and calls again, until the result is WAIT.
 """
 
 from enum import Enum
@@ -40,15 +40,15 @@ def next_step(
     """Return the next step.
 
     `state` is the task's observed state, `container` its container if there is one, `must_release` whether it holds
-    anything that goes with the task's end, `health` and `is_ready` what the probes say, `is_open` whether connections
-    are let in.
+    resources that are released when it ends, `health` and `is_ready` the probe results, and `is_open` whether it gets
+    connections.
     """
     if state.is_terminal:
         return Step.RELEASE if must_release else Step.WAIT
     runs = container is not None and container.state in (pb.CONTAINER_RUNNING, pb.CONTAINER_PAUSED)
     has_ended = container is not None and container.state == pb.STOPPED
     if desired > TaskState.COMPLETE:
-        # A container that ended by itself before we could stop it is told as what it was.
+        # A container that exited before it could be stopped is reported with its real exit status.
         if has_ended and state is TaskState.RUNNING:
             return Step.WATCH_END
         return Step.STOP if runs else Step.CANCEL

@@ -1,6 +1,6 @@
-"""The stream of one session: sends what the agent says, and sorts what comes so that nothing waits for anything else.
+"""The gRPC stream of one session: sends requests, and demultiplexes responses into queues that do not block each other.
 
-An answer is there for whoever waits for it also while news is acted upon, or assignments wait for the runtime.
+A response is delivered even while a session message is being handled or assignments wait for the runtime.
 """
 
 import asyncio
@@ -12,10 +12,12 @@ from pyswarm.proto.v1 import dispatcher_pb2 as pb
 from pyswarm.proto.v1 import dispatcher_pb2_grpc
 
 ASSIGNMENTS_WAITING_MAX = 100
-"""Differences that may wait for the runtime to come up. After more of them the whole set is asked for anew."""
+"""How many incremental updates may wait for the runtime to come up. Beyond that, the complete set is
+requested again.
+"""
 
 SAID_MAX = 6
-"""What opens the session, a heartbeat, reports, a receipt, troubles, and the end."""
+"""One each of: open request, heartbeat, reports, receipt, network problems, and end of stream."""
 
 T = TypeVar("T")
 
@@ -28,7 +30,7 @@ class SessionStream:
     def __init__(self, stub: "dispatcher_pb2_grpc.DispatcherAsyncStub") -> None:
         self._said: asyncio.Queue[pb.SessionRequest | None] = asyncio.Queue(SAID_MAX)
         self._mentioned: dict[str | None, pb.SessionRequest] = {}
-        """By their kind: those among them that are not answered."""
+        """The queued requests that get no response, by kind."""
         self._call = stub.Session(self._requests())
         self._responses = aiter(self._call)
         self.told_at = asyncio.get_running_loop().time()
@@ -39,7 +41,7 @@ class SessionStream:
         self.reports: asyncio.Queue[pb.UpdateTaskStatusResponse] = asyncio.Queue(1)
         self.assignments: asyncio.Queue[pb.AssignmentsMessage] = asyncio.Queue(ASSIGNMENTS_WAITING_MAX)
         self.news: asyncio.Queue[pb.SessionMessage] = asyncio.Queue(1)
-        """The latest: each says everything."""
+        """Only the latest is kept, since each is complete."""
 
     def say(self, request: pb.SessionRequest) -> None:
         """Send a request: a further heartbeat, or further reports, only once the last were answered."""
@@ -47,7 +49,7 @@ class SessionStream:
         self._said.put_nowait(request)
 
     def mention(self, request: pb.SessionRequest) -> None:
-        """Send what is not answered. It takes the place of one of its kind that still waits."""
+        """Send a request that gets no response. It replaces a queued one of the same kind."""
         waiting = self._mentioned.setdefault(request.WhichOneof("what"), request)
         if waiting is request:
             self._said.put_nowait(request)
@@ -95,5 +97,5 @@ class SessionStream:
 
 def _keep(queue: asyncio.Queue[T], message: T) -> None:
     if queue.full():
-        raise SessionEnded("the managers say more than this node can take: the next session begins anew")
+        raise SessionEnded("the managers sent more messages than this node can queue; opening a new session")
     queue.put_nowait(message)

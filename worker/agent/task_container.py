@@ -1,7 +1,7 @@
-"""One task's container as the runtime tells of it, and its end in order.
+"""One task's container: its last known state, and its graceful stop.
 
-The service's pre-stop hook comes first, then the stop signal, and in the end SIGKILL; hook and container share the
-grace period. Keeping new connections away, and waiting for the old ones, comes before (`controller.py`).
+The service's pre-stop hook runs first, then the stop signal is sent, and finally SIGKILL; hook and container share the
+grace period. Connections are drained before that (`controller.py`).
 """
 
 import asyncio
@@ -17,7 +17,7 @@ from pyswarm.worker.runtime.port import RuntimePort
 log = get_logger(__name__)
 
 HOOK_LEAVES_SECONDS = 1.0
-"""What a pre-stop hook that took all of the grace period leaves to the container itself."""
+"""The grace period left to the container if the pre-stop hook has used all of it."""
 
 
 class TaskContainer:
@@ -26,7 +26,7 @@ class TaskContainer:
         self._runtime = runtime
         self._task_id = task_id
         self.seen: pb.Container | None = None
-        """What the runtime said last; None: there is none."""
+        """The runtime's latest report; None if there is no container."""
         self._ended = asyncio.Event()
 
     @property
@@ -35,7 +35,7 @@ class TaskContainer:
 
     @property
     def is_running(self) -> bool:
-        """Whether programs go on in it: a paused one is alive, and does nothing."""
+        """Whether its processes run: a paused container is alive but not running."""
         return self.seen is not None and self.seen.state == pb.CONTAINER_RUNNING
 
     def see(self, container: pb.Container | None) -> None:
@@ -43,13 +43,13 @@ class TaskContainer:
         if container is None or container.state == pb.STOPPED:
             self._ended.set()
         else:
-            # Of a new task the agent has told that there is no container.
+            # For a new task, the agent first reported that there is no container.
             self._ended.clear()
 
     def see_answer(self, answer: pb.Container) -> None:
-        """Take what is newer: the runtime's answer to a call, or what the watch has told meanwhile.
+        """Keep whichever is newer: the runtime's response to a call, or a watch event that arrived meanwhile.
 
-        A container that ends at once may be seen to have stopped before the answer that it was started is here.
+        A container that exits at once may be reported as stopped before the response to its start arrives.
         """
         if self.seen is None or self.seen.state <= answer.state:
             self.see(answer)
@@ -76,7 +76,7 @@ class TaskContainer:
         self.see(await self._runtime.stop(self._task_id, grace_seconds=grace))
 
     async def _run_hook(self, args: Sequence[str], seconds: float) -> None:
-        """A hook that fails keeps no container from stopping, but is told."""
+        """A failing hook is logged and does not prevent the stop."""
         try:
             done = await self._runtime.execute(self._task_id, args, timeout_seconds=seconds)
         except SwarmError as error:

@@ -1,4 +1,4 @@
-"""Let many who need the same work done share it: each gets the outcome of a turn that began after they asked."""
+"""Coalesce concurrent requests for the same work: each caller gets the result of a run that began after its call."""
 
 import asyncio
 from collections.abc import Awaitable, Callable
@@ -8,8 +8,9 @@ T = TypeVar("T")
 
 
 class SharedTurns(Generic[T]):
-    """Does `work` one turn at a time. Those who ask during a turn share the next one, since this one may have missed
-    what they ask for; a turn whose asker is cancelled ends with it, and the next in line takes one of its own."""
+    """Runs `work` one at a time. Callers that arrive during a run share the next one, since the current one may have
+    missed their change. If the caller that started a run is cancelled, the run ends and the next caller starts another.
+    """
 
     def __init__(self, work: Callable[[], Awaitable[T]]) -> None:
         self._work = work
@@ -18,7 +19,7 @@ class SharedTurns(Generic[T]):
         self._last: tuple[int, T | None, Exception | None] = (0, None, None)
 
     async def outcome(self) -> T:
-        """Return what a turn returned that began after this call; raise what it raised."""
+        """Return the result, or raise the error, of a run that began after this call."""
         needed = self._begun + 1
         async with self._lock:
             if self._last[0] < needed:

@@ -1,4 +1,4 @@
-"""What all tasks of a node share: where they are carried out, and by what name the node is known."""
+"""The context shared by all tasks of a node: runtime, network, stores, and the node's identity."""
 
 from collections.abc import Callable
 
@@ -21,7 +21,7 @@ class Workplace(Struct, frozen=True):
     secrets: SecretFiles
     journal: Journal
     report: Callable[[str, TaskStatus], None]
-    """Tell the managers how far the task with this id got."""
+    """Report the status of the task with this id to the managers."""
     clock: Clock
     node_id: str
     node: NodeDescription

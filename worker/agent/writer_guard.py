@@ -19,7 +19,7 @@ from pyswarm.worker.agent.journal import Accepted
 
 
 class WriterGuard:
-    """A container writes from the moment its task may start it until the runtime reports that it has stopped."""
+    """A container counts as a writer from when its task may start it until the runtime reports that it has stopped."""
 
     def __init__(self, node_id: str, node: NodeDescription) -> None:
         self._node_id = node_id

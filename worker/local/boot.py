@@ -1,7 +1,7 @@
-"""Tell a worker that starts after a boot from one that follows another worker.
+"""Detect whether this is the first worker since the machine booted.
 
-A mark in the node's run directory names the kernel's boot. Either alone would miss some: a node in a container is
-booted without its kernel, and below a root of its own the run directory may lie on a disk.
+A marker file in the node's run directory holds the kernel's boot id. Neither would suffice alone: a node in a container
+reboots without its kernel, and under a custom root the run directory may be on a disk.
 """
 
 from pathlib import Path
@@ -17,6 +17,6 @@ def is_first_since_boot(mark: Path) -> bool:
 
 
 def note_boot(mark: Path) -> None:
-    """Call it once the journal says that the machine was booted. Raises OSError."""
+    """Call this once the boot is recorded in the journal. Raises OSError."""
     mark.parent.mkdir(parents=True, exist_ok=True)
     mark.write_bytes(_BOOT_ID.read_bytes())

@@ -1,6 +1,6 @@
-"""The health check of one life of a container of one's own: probe it, and tell the runtime, which shows it.
+"""The health check of one run of a standalone container: probe it, and report to the runtime, which shows the status.
 
-Nothing follows from a verdict, as in Docker. What a probe means is `agent/health.py`'s to decide.
+As in Docker, a verdict triggers no action. `agent/healthcheck/state.py` interprets the probes.
 """
 
 import asyncio
@@ -27,7 +27,7 @@ _VERDICTS = {word: verdict for verdict, word in STATUS.items()}
 
 
 class Check:
-    """Goes on from what the runtime knows of the container: a worker before this one may have checked it."""
+    """Resumes from the health status in the runtime, since a previous worker may have checked the container."""
 
     def __init__(
         self, runtime: RuntimePort, clock: Clock, container_id: str, config: HealthConfig, seen: Seen, way: Way
@@ -68,5 +68,6 @@ class Check:
             try:
                 await self._runtime.report_health(self._id, told)
             except SwarmError as error:
-                # It has just ended, or the runtime is away: the next one is told when it is seen not to know.
+                # It has just exited, or the runtime is down; a restarted runtime gets the status again once it is
+                # missed.
                 log.debug("the health of a container was not reported", container=self._id, reason=error.message)

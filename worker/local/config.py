@@ -1,4 +1,4 @@
-"""From what was asked of a container of one's own to what the runtime is told (pure)."""
+"""Build the runtime's container configuration from a standalone container's spec (pure)."""
 
 from collections.abc import Callable
 from typing import TypeVar
@@ -54,7 +54,7 @@ def hostname_of(container_id: str, spec: OwnSpec, *, of_node: str, of_owner: str
 
 
 def runtime_config(spec: OwnSpec, hostname: str) -> pb.ContainerConfig:
-    """Return the configuration of all its lives; the network is told at each start."""
+    """Return the configuration common to all runs; the network is passed at each start."""
     container = spec.container_spec
     has_nodes_name = (container.confinement or Confinement()).uts_namespace == OF_THE_NODE
     rows, columns = spec.console_size or (0, 0)
@@ -103,7 +103,7 @@ def runtime_config(spec: OwnSpec, hostname: str) -> pb.ContainerConfig:
 
 
 def hosts_of(spec: OwnSpec, hostname: str, *, address: str, gateway: str) -> list[str]:
-    """Return the "name:address" lines of one life. A container that cannot reach its node has no name for it."""
+    """Return the "name:address" lines for one run. A container that cannot reach its node gets no name for it."""
     container = spec.container_spec
     named = (host.partition(":") for host in container.extra_hosts)
     hosts = [(name, gateway if at == HOST_GATEWAY else at) for name, _, at in named]

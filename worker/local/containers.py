@@ -1,7 +1,7 @@
-"""What people ask of containers of one's own. Errors begin with Docker's words.
+"""User operations on standalone containers. Error messages begin with Docker's text.
 
-Each method is to be run to its end, whether or not its caller still waits (`service.py`). What follows by itself
-is `controller.py`'s.
+Each method must run to completion, even if its caller is gone (`service.py`). `controller.py` handles what happens
+automatically.
 """
 
 import asyncio
@@ -40,7 +40,7 @@ _ALIVE = (Phase.UP, Phase.WAITING)
 
 
 class Containers:
-    """Methods that return a truth say whether there was anything to do. `exist` is set with the first container."""
+    """Methods that return a bool return whether there was anything to do. `exist` is set with the first container."""
 
     def __init__(
         self, table: Table, controller: Controller, runtime: RuntimeClient, networks: OwnNetworks, entropy: Entropy
@@ -97,11 +97,12 @@ class Containers:
         try:
             await self._controller.start(entry, by_policy=False)
         except SwarmError:
-            # Who hears of the failure finds one with `auto_remove` gone. What is left undone is looked at later.
+            # With `auto_remove`, the container is gone by the time the caller gets the error. The rest is retried
+            # later.
             with suppress(SwarmError):
                 await self._controller.settle(entry, may_start=False)
             raise
-        # Its health is known to be `starting` when the caller looks. An end is not waited for.
+        # So that its health is already `starting` when the caller inspects it. An exit is not awaited.
         if entry.seen.runs and (entry.news is None or entry.news.runs):
             await self._controller.settle(entry, may_start=False)
         return True
@@ -119,7 +120,7 @@ class Containers:
         return True
 
     async def _stop(self, entry: Entry, grace_seconds: float | None, signal: str) -> None:
-        # Not in its turn: who loses patience with a grace period shall be able to kill or remove it.
+        # Without the lock, so that the user can still kill or remove it during the grace period.
         await self._controller.stop(entry, grace_seconds, signal)
         async with entry.turn:
             await self._controller.settle(entry, may_start=False)
@@ -139,7 +140,9 @@ class Containers:
             await self._runtime.stub.TellEvent(pb.ContainerEvent(action="restart", id=entry.id))
 
     async def kill(self, entry: Entry, signal: str) -> None:
-        """SIGKILL returns when the container has ended. It and the container's stop signal end its policy."""
+        """SIGKILL returns when the container has exited. It and the container's stop signal suspend the
+        restart policy.
+        """
         _check_stop(None, signal)
         is_deadly = signal.upper().removeprefix("SIG") in ("", "KILL", "9")
         async with self._turn(entry):
@@ -203,7 +206,7 @@ class Containers:
             if spec.auto_remove and life.has_policy(spec):
                 raise FailedPrecondition(
                     "Restart policy cannot be updated because AutoRemove is enabled for the container",
-                    remedy="Create it anew, without --rm.",
+                    remedy="Recreate it without --rm.",
                 )
             _validate(spec)
             request = pb.UpdateContainerRequest(
@@ -222,7 +225,7 @@ class Containers:
                 tell(entry.exits, entry.seen.exit_code)
 
     async def change(self, container: str, do: Callable[[str, OwnSpec], Awaitable[OwnSpec]]) -> str:
-        """Give a container the spec that `do` makes of its id and spec, in its turn; return its id."""
+        """Replace a container's spec with what `do` returns for its id and spec, under its lock; return its id."""
         entry = self._table.find(container)
         async with self._turn(entry):
             await self._table.store(entry, await do(entry.id, entry.spec))
@@ -230,7 +233,7 @@ class Containers:
 
     @asynccontextmanager
     async def waiting(self, entry: Entry, condition: str) -> AsyncIterator[asyncio.Future[int]]:
-        """Yield what will have the container's exit code once the condition holds."""
+        """Yield a future that gets the container's exit code once the condition holds."""
         if condition not in CONDITIONS:
             raise InvalidArgument(f'invalid condition: "{condition}"', remedy=f"Use one of {', '.join(CONDITIONS)}.")
         if entry.standing.phase not in _ALIVE and entry.seen == life.Seen():
@@ -247,7 +250,7 @@ class Containers:
 
     @asynccontextmanager
     async def _turn(self, entry: Entry) -> AsyncIterator[None]:
-        """Have a container's turn, with all that was due for it done but a start. Raises NotFound."""
+        """Hold a container's lock, after taking all pending steps except a start. Raises NotFound."""
         async with entry.turn:
             await self._settle_for_a_caller(entry)
             if entry.is_gone:
@@ -260,7 +263,7 @@ class Containers:
 
     async def _settle_for_a_caller(self, entry: Entry) -> None:
         if self._controller.is_ending:
-            raise Unavailable("the worker ends, or the machine goes down", remedy="Try again when it is back.")
+            raise Unavailable("the worker or the machine is shutting down", remedy="Try again when it is back.")
         try:
             await self._controller.settle(entry, may_start=False)
         except (SwarmError, OSError):
@@ -279,14 +282,14 @@ def _waiter(among: set[asyncio.Future[int]]) -> Iterator[asyncio.Future[int]]:
 
 
 def _validate(spec: OwnSpec) -> None:
-    # Not with the other imports: half a MiB, which a node that runs only tasks is spared.
+    # Imported lazily: it costs half a MiB, which a node that runs only tasks saves.
     from pyswarm.worker.local.validation import validate
 
     validate(spec)
 
 
 async def _check_sources(spec: OwnSpec) -> None:
-    """Refuse a directory that the node lacks and is not to make. In a thread: it may lie on a server that is away."""
+    """Reject a missing bind source that is not to be created. In a thread, since its file server may be down."""
     for mount in spec.container_spec.mounts:
         is_needed = mount.type is MountType.BIND and not mount.create_source
         if is_needed and not await asyncio.to_thread(os.path.exists, mount.source):

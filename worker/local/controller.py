@@ -1,7 +1,7 @@
-"""Do what follows by itself for containers of one's own: after an end, a boot or a pause. `life.py` decides what.
+"""Reconcile standalone containers after an exit, a boot or a restart delay. `lifecycle.py` chooses the steps.
 
-Whatever may have changed a container has it looked at; then steps are taken until none is due. A container at rest
-has no task. What people ask for is `containers.py`'s, which takes its steps here too.
+Any event that may have changed a container schedules a reconciliation, which takes steps until none is due. An idle
+container has no asyncio task. User operations are in `containers.py`, which also takes its steps here.
 """
 
 import asyncio
@@ -33,11 +33,11 @@ log = get_logger(__name__)
 RETRY_SECONDS = 1.0
 
 _WITHOUT_END_SECONDS = 10 * 365 * 86400.0
-"""Stands for a grace period that has no end."""
+"""Represents an unlimited grace period."""
 
 
 class Controller:
-    """`tasks` owns what it does in the background. All methods but `look_at` and `stop` want the container's turn."""
+    """`tasks` owns its background work. All methods except `schedule` and `stop` require the container's lock."""
 
     def __init__(
         self, table: Table, runtime: RuntimeClient, networks: OwnNetworks, clock: Clock, tasks: asyncio.TaskGroup
@@ -46,7 +46,7 @@ class Controller:
         self._images = Images(runtime)
         self._checks: dict[str, tuple[Check, asyncio.Task[None]]] = {}
         self.is_ending = False
-        """The machine goes down, or the worker ends: no further step is taken."""
+        """The machine or the worker is shutting down: no further step is taken."""
 
     def look_at(self, entry: Entry) -> None:
         if not (entry.is_due or entry.is_gone or self.is_ending):
@@ -60,9 +60,9 @@ class Controller:
                 await self.settle(entry)
                 return
             except (SwarmError, OSError) as error:
-                log.warning("a container is looked at again later", container=entry.id, reason=str(error))
+                log.warning("failed to reconcile a container; retrying", container=entry.id, reason=str(error))
             except Exception:  # a worker that ended here at each start would cost the node its tasks
-                log.exception("a container cannot be looked after", container=entry.id)
+                log.exception("unexpected error while reconciling a container", container=entry.id)
             self._look_later(entry, RETRY_SECONDS)
 
     def _look_later(self, entry: Entry, seconds: float) -> None:
@@ -71,7 +71,7 @@ class Controller:
         entry.timer = asyncio.get_running_loop().call_later(seconds, self.look_at, entry)
 
     async def settle(self, entry: Entry, *, may_start: bool = True) -> None:
-        """Take the steps that are due. A start is left to a later look unless it `may_start`."""
+        """Take the steps that are due. Without `may_start`, a start is left to a later reconciliation."""
         while not (entry.is_gone or self.is_ending):
             await refresh(self._runtime, entry)
             standing, seen, now = entry.standing, entry.seen, self._clock.now()
@@ -98,7 +98,7 @@ class Controller:
     # -- starting
 
     async def start(self, entry: Entry, *, by_policy: bool) -> None:
-        """Start a container that stands. If that fails it has no network, and the reason is raised."""
+        """Start a stopped container. On failure, its network is released and the error is raised."""
         if by_policy:
             self._table.note(entry, life.started_by_policy(entry.standing))
         else:
@@ -111,7 +111,7 @@ class Controller:
             entry.seen = seen_in(await stub.StartContainerIn(request, timeout=CREATE_SECONDS, wait_for_ready=True))
         except Exception as error:
             entry.is_doubted = True
-            # Without the runtime's answer it may run: the next look finds out.
+            # Without a response from the runtime it may be running; the next reconciliation finds out.
             entry.may_be_starting = is_asked and isinstance(error, Unavailable)
             if not entry.may_be_starting:
                 await self._networks.leave(entry.id)
@@ -126,11 +126,11 @@ class Controller:
             raise
 
     async def _note_failure(self, entry: Entry, reason: str) -> None:
-        """Have inspect say why, and send away those who are attached for the start."""
+        """Record the reason for `inspect`, and disconnect the clients that attached for the start."""
         try:
             await self._runtime.stub.NoteFailedStart(pb.NoteFailedStartRequest(id=entry.id, error=reason))
         except SwarmError as error:
-            log.warning("why a container did not start is not kept", container=entry.id, reason=error.message)
+            log.warning("failed to record why a container did not start", container=entry.id, reason=error.message)
 
     async def _start_by_policy(self, entry: Entry) -> None:
         entry.is_started_by_policy = True
@@ -149,7 +149,7 @@ class Controller:
         return pb.StartContainerInRequest(
             id=entry.id,
             network_namespace=joined.namespace,
-            # The node's name server asks the container's own for what it does not know.
+            # The node's DNS server forwards unknown names to the container's own DNS servers.
             dns_servers=(OWN_RESOLVER,) if joined.has_names else spec.container_spec.dns_servers,
             extra_hosts=(*hosts, *joined.hosts),
             machines_resolver=joined.gateway,
@@ -158,7 +158,7 @@ class Controller:
 
     async def _told_by(self, link: Linked, own_name: str) -> Iterable[str]:
         other = self._table.find(link.id)
-        # Not `other.seen`: a worker that has just begun may not have looked at it yet.
+        # Not `other.observed`: a worker that has just started may not have refreshed it yet.
         found = await self._runtime.stub.GetContainer(pb.ContainerId(id=link.id))
         image = await self._images.facts(found.image_id)
         return link_variables(
@@ -183,7 +183,7 @@ class Controller:
     # -- ending
 
     async def stop(self, entry: Entry, grace_seconds: float | None = None, signal: str = "") -> None:
-        """Return when it has ended. No `grace_seconds` are its own."""
+        """Stop a container and return when it has exited. `grace_seconds` defaults to the container's own."""
         grace = entry.spec.container_spec.stop_grace_period_seconds if grace_seconds is None else grace_seconds
         grace = min(grace, _WITHOUT_END_SECONDS) if grace >= 0 else _WITHOUT_END_SECONDS
         request = pb.StopContainerRequest(id=entry.id, grace_seconds=grace, signal=signal)
@@ -217,7 +217,7 @@ class Controller:
             try:
                 await self._runtime.stub.RemoveContainer(request, timeout=CREATE_SECONDS, wait_for_ready=True)
             except NotFound:
-                log.debug("somebody else has removed a container", container=entry.id)
+                log.debug("the container was already removed", container=entry.id)
         if entry.timer is not None:
             entry.timer.cancel()
         self._table.drop(entry)
@@ -244,11 +244,15 @@ class Controller:
                 await self._table.note_for_good(entry, replace(entry.standing, phase=Phase.DOWN, is_stopped=is_stopped))
             await self.stop(entry)
         except SwarmError as error:
-            log.warning("a container is left to the runtime to end", container=entry.id, reason=error.message)
+            log.warning(
+                "failed to stop a container at shutdown; leaving it to the runtime",
+                container=entry.id,
+                reason=error.message,
+            )
 
 
 def tell(waiting: Iterable[asyncio.Future[int]], exit_code: int) -> None:
-    """Wake those who wait for a container."""
+    """Wake the callers that wait for a container."""
     for future in waiting:
         if not future.done():
             future.set_result(exit_code)

@@ -1,7 +1,7 @@
-"""Hear from the runtime how containers of one's own are, whoever has changed them.
+"""Track the state of standalone containers in the runtime, regardless of who changed them.
 
-The watch says where to look. Its messages and the answers to the worker's own calls may overtake each other, so a
-message counts only for the life that is known; about any other the runtime is asked.
+The watch only indicates what to check. Its events and the responses to the worker's own calls may overtake each other,
+so an event is trusted only for the known run; for any other run the runtime is queried.
 """
 
 import asyncio
@@ -33,10 +33,10 @@ def seen_in(container: pb.Container) -> Seen:
 
 
 async def follow(runtime: RuntimeClient, table: Table, look_at: Callable[[Entry], None]) -> None:
-    """Have each container looked at that may have changed, until cancelled."""
+    """Schedule a reconciliation for each container that may have changed, until cancelled."""
     while True:
         try:
-            # A watch tells of none that went before it began. Once it speaks, it misses no other.
+            # A watch misses containers removed before it began. After its first event, it misses none.
             await _doubt_the_absent(runtime, table, look_at)
             is_first = True
             async for container in runtime.watch():
@@ -52,7 +52,7 @@ async def follow(runtime: RuntimeClient, table: Table, look_at: Callable[[Entry]
 
 
 async def refresh(runtime: RuntimeClient, entry: Entry) -> None:
-    """Bring `entry.seen` up to date, in its turn. Raises Unavailable."""
+    """Update `entry.observed`; requires its lock. Raises Unavailable."""
     news, entry.news = entry.news, None
     if news is not None:
         if entry.is_lost or (entry.seen.runs and news.started_at == entry.seen.started_at):
@@ -60,7 +60,7 @@ async def refresh(runtime: RuntimeClient, entry: Entry) -> None:
         elif news.started_at != entry.seen.started_at:
             entry.is_doubted = True
     if entry.is_doubted and not entry.is_lost:
-        # Before the call: a doubt that comes meanwhile is not answered by it.
+        # Reset before the call, whose response does not cover changes that happen meanwhile.
         entry.is_doubted = False
         try:
             asked = pb.ContainerId(id=entry.id)

@@ -1,4 +1,4 @@
-"""What images say of health, ports and variables. The runtime is asked once for each: an id stands for one config."""
+"""Cache of image metadata: health check, exposed ports and environment. An image id always has the same config."""
 
 import json
 from dataclasses import dataclass
@@ -26,7 +26,7 @@ class Images:
         self._known: dict[str, ImageFacts] = {}
 
     async def facts(self, image_id: str) -> ImageFacts:
-        """Return what the image says; nothing, if it was removed by force."""
+        """Return the image's metadata; empty if the image was removed by force."""
         if (known := self._known.get(image_id)) is not None:
             return known
         image = next((each for each in await self._runtime.images() if each.id == image_id), None)

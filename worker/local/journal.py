@@ -1,9 +1,9 @@
-"""What the worker remembers of containers of one's own over its death and the machine's: a file for each.
+"""The journal of standalone containers: one file each, persisted across worker restarts and reboots.
 
-A line is a JSON object with the format's `version`. The first says all of the container; each further one its
-`standing`, and its `spec` if that has changed. A line outlives this process once it is written, and the machine once
-`sync` has returned. A file that has grown is written anew, aside; one whose container is gone is deleted, with the
-passwords that its environment may hold.
+Each line is a JSON object with the format's `version`. The first describes the whole container; each further one has
+its state (`standing`), and its `spec` if that changed. A line survives a process crash once it is written, and a power
+failure once `sync` has returned. A file that has grown is compacted through a temporary file. The file of a removed
+container is deleted, with any passwords in its environment.
 """
 
 import asyncio
@@ -23,7 +23,7 @@ log = get_logger(__name__)
 VERSION = 1
 
 LINES_MAX = 100
-"""So many lines, and a file is written anew."""
+"""A file with this many lines is compacted."""
 
 
 class Kept(Struct, frozen=True):
@@ -50,7 +50,7 @@ class Journal:
     def __init__(self, directory: Path) -> None:
         self.directory = directory
         self._written: dict[str, tuple[OwnSpec, int]] = {}
-        """By id: the spec that the file says, and how many lines it has."""
+        """By id: the spec in the file, and the number of lines."""
 
     def load(self) -> list[Kept]:
         """Return every container, sorted by id. A file that cannot be read is named in the log, and left as it is."""
@@ -63,7 +63,7 @@ class Journal:
         return found
 
     def write(self, kept: Kept) -> None:
-        """Remember a container as it is now. Raises OSError when the disk refuses: it is remembered as it was then."""
+        """Persist a container. Raises OSError if the write fails; the journal then keeps the previous version."""
         spec, lines = self._written.get(kept.id, (None, 0))
         if spec is None:
             self.directory.mkdir(parents=True, exist_ok=True, mode=0o700)
@@ -79,12 +79,14 @@ class Journal:
         await asyncio.to_thread(self._sync, self._path(container_id))
 
     def remove(self, container_id: str) -> None:
-        """Forget a container. If the disk refuses or loses that, the next worker finds that the runtime has none."""
+        """Delete a container's file. If that fails or is lost, the next worker finds that the runtime has no such
+        container.
+        """
         self._written.pop(container_id, None)
         try:
             self._path(container_id).unlink(missing_ok=True)
         except OSError as error:
-            log.warning("the journal does not say that a container is gone", container=container_id, reason=error)
+            log.warning("failed to delete a removed container's journal", container=container_id, reason=error)
 
     def _path(self, container_id: str) -> Path:
         return self.directory / f"{container_id}.log"
@@ -109,7 +111,7 @@ class Journal:
 
 def _append(path: Path, line: _Line) -> None:
     with open(path, "ab", opener=lambda name, flags: os.open(name, flags, 0o600)) as file:
-        # The line's end comes first, so that one which a full disk has cut short spoils no other.
+        # The newline comes first, so that a line truncated by a full disk does not corrupt the next.
         file.write(b"\n" + json.encode(line))
 
 
@@ -123,7 +125,9 @@ def _read(path: Path, lines: list[bytes]) -> Kept | None:
     for text in filter(None, lines):
         try:
             if (version := json.decode(text, type=_Version).version) > VERSION:
-                log.error("a container is left alone: a later pyswarm has written of it", file=path, version=version)
+                log.error(
+                    "ignoring a container whose journal was written by a newer pyswarm", file=path, version=version
+                )
                 return None
             line = json.decode(text, type=_Line)
         except ValueError as error:

@@ -1,13 +1,13 @@
-"""Decide what becomes of a container of one's own (pure): Docker's restart policies, and what stops and boots mean.
+"""The lifecycle of a standalone container (pure): Docker's restart policies, and the effect of stops and boots.
 
-    RESTING -> UP -> RESTING | WAITING | REMOVING        WAITING -> UP        UP -> DOWN -> RESTING | WAITING | REMOVING
+    RESTING -> UP -> RESTING | WAITING | REMOVING      WAITING -> UP      UP -> DOWN -> RESTING | WAITING | REMOVING
 
-    policy            after an end                            after a boot
-    always            started again                           started, also if somebody had stopped it
-    unless-stopped    started again                           started, unless somebody had stopped it
-    on-failure[:n]    if it failed, n times since its start   left alone
+    policy            after an exit                          after a boot
+    always            restarted                              started, even if the user had stopped it
+    unless-stopped    restarted                              started, unless the user had stopped it
+    on-failure[:n]    if it failed, n times since its start  left alone
 
-A container that somebody has stopped is not started after its end. `controller.py` does what is decided here.
+A container that the user has stopped is not restarted after its exit. `controller.py` executes these decisions.
 """
 
 from enum import Enum
@@ -21,28 +21,28 @@ from pyswarm.proto.model.own_containers import OwnSpec
 PAUSE_FIRST_SECONDS: Final = 0.1
 PAUSE_MAX_SECONDS: Final = 60.0
 STEADY_SECONDS: Final = 10.0
-"""After a life of this length the pause begins anew. All three are Docker's."""
+"""After a run of this length, the restart delay is reset. All three values are Docker's."""
 
 
 class Phase(Enum):
     RESTING = "resting"
     """It does not run, and nothing is due."""
     UP = "up"
-    """It is being started or runs, or its end has not been judged yet."""
+    """It is starting or running, or its exit has not been handled yet."""
     WAITING = "waiting"
     """Its policy starts it at `start_at`."""
     DOWN = "down"
-    """It was stopped because the machine goes down, which is nobody's wish about the container."""
+    """It was stopped for a machine shutdown, not at the user's request."""
     REMOVING = "removing"
 
 
 class Standing(Struct, frozen=True, omit_defaults=True):
-    """What the worker remembers of a container besides its spec. `start_at` is in seconds since the epoch."""
+    """The persistent state of a container besides its spec. `start_at` is in seconds since the epoch."""
 
     phase: Phase = Phase.RESTING
     was_started: bool = False
     is_stopped: bool = False
-    """Somebody has stopped it since its last start."""
+    """The user has stopped it since its last start."""
     restart_count: int = 0
     pause_seconds: float = 0.0
     start_at: float = 0.0
@@ -52,7 +52,7 @@ class Standing(Struct, frozen=True, omit_defaults=True):
 
 
 class Seen(Struct, frozen=True):
-    """How the runtime says that it is. One that is paused `runs`. `started_at` tells its lives apart."""
+    """The state that the runtime reports. `runs` includes paused; `started_at` identifies the run."""
 
     runs: bool = False
     started_at: float = 0.0
@@ -90,13 +90,13 @@ def next_step(standing: Standing, seen: Seen, now: float) -> Step:
 
 
 def seconds_to_start(standing: Standing, now: float) -> float:
-    """Return what is left of the pause. None is, if the clock was set back behind its beginning."""
+    """Return the remaining restart delay; 0 if the clock was set back to before the delay began."""
     left = standing.start_at - now
     return left if 0 < left <= standing.pause_seconds + PAUSE_FIRST_SECONDS else 0.0
 
 
 def started_by_hand(standing: Standing) -> Standing:
-    """Its policy begins anew."""
+    """A manual start resets the restart policy's counters."""
     return Standing(Phase.UP, was_started=standing.was_started)
 
 
@@ -105,7 +105,7 @@ def started_by_policy(standing: Standing) -> Standing:
 
 
 def stopped(standing: Standing) -> Standing:
-    """Somebody wants it not to run."""
+    """The user has stopped it."""
     return replace(
         standing, is_stopped=True, phase=Phase.RESTING if standing.phase is Phase.WAITING else standing.phase
     )
@@ -116,7 +116,7 @@ def removing(standing: Standing, *, with_volumes: bool) -> Standing:
 
 
 def after_end(standing: Standing, spec: OwnSpec, seen: Seen, *, now: float, is_restarted: bool = False) -> Standing:
-    """`is_restarted`: who has stopped it is about to start it again."""
+    """`is_restarted`: it was stopped by a restart operation, which is about to start it again."""
     was_started = standing.was_started or seen.started_at > 0
     is_stopped = standing.is_stopped or (seen.was_stopped and not is_restarted)
     rests = replace(standing, phase=Phase.RESTING, was_started=was_started, is_stopped=is_stopped)
@@ -130,8 +130,9 @@ def after_end(standing: Standing, spec: OwnSpec, seen: Seen, *, now: float, is_r
 
 
 def after_failed_start(standing: Standing, spec: OwnSpec, *, now: float, by_policy: bool) -> Standing:
-    """Who has asked for the start hears why it failed. A policy tries on: after a boot, what the container needs may
-    come later than it does, such as a network of the cluster, or the container whose namespace it shares."""
+    """A manual start returns the error to the user. A restart policy keeps trying: after a boot, a dependency such as a
+    cluster network or the container whose namespace it shares may come up later.
+    """
     rests = replace(standing, phase=Phase.RESTING)
     if spec.auto_remove:
         return removing(rests, with_volumes=True)
@@ -153,7 +154,7 @@ def after_boot(standing: Standing, spec: OwnSpec, seen: Seen) -> Standing:
 
 
 def after_update(standing: Standing, spec: OwnSpec) -> Standing:
-    """A start that is due is called off with the policy. A new policy starts nothing that has ended."""
+    """Removing the policy cancels a pending restart. A new policy does not start an exited container."""
     is_called_off = standing.phase is Phase.WAITING and not has_policy(spec)
     return replace(standing, phase=Phase.RESTING) if is_called_off else standing
 

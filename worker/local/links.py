@@ -1,6 +1,6 @@
-"""The variables that `--link` gives a container on `bridge` (pure). Its lines in /etc/hosts are `networks/`'s.
+"""The environment variables that `--link` gives a container on `bridge` (pure). `networks/` adds the /etc/hosts lines.
 
-Runners of CI jobs find a service's port by them, and many older images their database.
+CI runners use them to find a service's port, and many older images to find their database.
 """
 
 from collections.abc import Iterable, Iterator, Sequence
@@ -11,7 +11,7 @@ from pyswarm.worker.local.networks.ports import exposed_in
 
 _NOT_HANDED_ON = ("HOME", "PATH")
 _RANGE_LEAST = 3
-"""So many ports in a row are also told as a range."""
+"""At least this many consecutive ports also get range variables."""
 
 
 def link_variables(

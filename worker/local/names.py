@@ -1,4 +1,4 @@
-"""Names of containers (pure): Docker's rule for them, and names for those that were given none."""
+"""Container names (pure): Docker's naming rule, and generated names for containers without one."""
 
 import re
 from collections.abc import Container

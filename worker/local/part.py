@@ -1,4 +1,4 @@
-"""The part of the worker that every node has: puts containers of one's own together, and serves `worker.sock`."""
+"""The standalone container subsystem, which every node runs: wires its components together and serves `worker.sock`."""
 
 import asyncio
 from collections.abc import Awaitable, Mapping
@@ -32,7 +32,7 @@ log = get_logger(__name__)
 
 
 class LocalPart:
-    """`tasks` owns all that it does; `run` is to be one of them."""
+    """`tasks` owns all its work, including `run`."""
 
     def __init__(
         self,
@@ -50,7 +50,7 @@ class LocalPart:
         self._containers = Containers(self._table, self._controller, runtime, self.networks, SYSTEM_ENTROPY)
 
     async def run(self) -> None:
-        """Go on where the last worker stopped, and serve until cancelled."""
+        """Resume where the last worker stopped, and serve until cancelled."""
         has_booted = is_first_since_boot(self._paths.boot_mark)
         up = [] if has_booted else [e.id for e in self._table if e.standing.phase is not Phase.RESTING]
         for entry in self._table:
@@ -81,11 +81,11 @@ class LocalPart:
             await server.stop(None)
 
     async def end_containers(self) -> None:
-        """Stop every container in order: the machine goes down."""
+        """Stop every container gracefully, for machine shutdown."""
         await self._controller.end_all()
 
     async def _remove_forgotten(self) -> None:
-        """Remove containers with `auto_remove` whose record a power cut has taken: no disk is waited for for those."""
+        """Remove `auto_remove` containers whose record, which is never synced, was lost in a power failure."""
         stub = self._runtime.stub
         try:
             listed = await stub.ListContainers(pb.ListContainersRequest(), timeout=CREATE_SECONDS, wait_for_ready=True)
@@ -95,10 +95,10 @@ class LocalPart:
                     with suppress(FailedPrecondition, NotFound):
                         await stub.RemoveContainer(pb.RemoveContainerRequest(id=container.id, with_volumes=True))
         except SwarmError as error:
-            log.warning("containers that were to go with their end may be left", reason=error.message)
+            log.warning("failed to remove leftover auto-remove containers", reason=error.message)
 
     async def _tell_of_network(self, action: str, network_id: str, attributes: Mapping[str, str]) -> None:
-        """Send an event, and keep no container waiting for the answer: calls of one channel arrive in their order."""
+        """Send an event without making the container wait for the response: calls on one channel arrive in order."""
         event = pb.ContainerEvent(kind="network", action=action, id=network_id, attributes=attributes)
         self._tasks.create_task(_answered(self._runtime.stub.TellEvent(event), action), name="own-event")
 
@@ -107,4 +107,4 @@ async def _answered(call: Awaitable[object], action: str) -> None:
     try:
         await call
     except SwarmError as error:
-        log.warning("an event of a network is not told", action=action, reason=error.message)
+        log.warning("failed to send a network event", action=action, reason=error.message)

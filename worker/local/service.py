@@ -1,4 +1,4 @@
-"""`Local` on the worker's socket: messages in, messages out. A call is carried out even if its caller goes away."""
+"""The `Local` gRPC servicer on the worker's socket. A call runs to completion even if its caller disconnects."""
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
@@ -27,7 +27,7 @@ class LocalServicer(local_pb2_grpc.LocalServicer):
     def __init__(self, table: Table, containers: Containers, networks: OwnNetworks, tasks: asyncio.TaskGroup) -> None:
         self._table, self._containers, self._networks, self._tasks = table, containers, networks, tasks
         self._listed: dict[bool, dict[str, tuple[object, bytes]]] = {False: {}, True: {}}
-        """The last list without `as_sent` and the last with it, each record with what it was made of."""
+        """Cache of the last list, with and without `as_sent`: each encoded record with the inputs it was built from."""
 
     async def CreateOwnContainer(
         self, request: pb.CreateOwnContainerRequest, context: Any

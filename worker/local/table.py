@@ -1,4 +1,4 @@
-"""This node's containers of one's own by id and name, as the journal has them. What is done to them is not here."""
+"""The index of this node's standalone containers by id and name, backed by the journal."""
 
 import asyncio
 from collections.abc import Iterator
@@ -21,30 +21,30 @@ log = get_logger(__name__)
 
 @dataclass(eq=False, slots=True)
 class Entry:
-    """One container. Whoever changes it, or calls the runtime or the network about it, has its `turn`."""
+    """One container. Hold its `lock` to change it, or to call the runtime or the network about it."""
 
     kept: Kept
     turn: asyncio.Lock = field(default_factory=asyncio.Lock)
     seen: Seen = field(default_factory=Seen)
     news: Seen | None = None
-    """What the runtime's watch has said last. It may be older than `seen`, which may be the answer to a call."""
+    """The latest event from the runtime's watch. It may be older than `observed`, which may come from a response."""
     is_doubted: bool = True
-    """`seen` may be wrong: the runtime has to be asked."""
+    """`observed` may be out of date: the runtime has to be queried."""
     may_be_starting: bool = True
-    """The runtime may be at work on a start whose answer nobody will hear: the last worker's, or one that timed out."""
+    """The runtime may be executing a start whose response is lost: the last worker's, or one that timed out."""
     is_created: bool = True
     is_lost: bool = False
     """The runtime does not have it any more."""
     is_gone: bool = False
     is_due: bool = False
-    """The controller is about to look at it."""
+    """A reconciliation is scheduled."""
     is_started_by_policy: bool = False
-    """That start is under way."""
+    """A start by the restart policy is in progress."""
     restarts_asked: int = 0
     timer: asyncio.TimerHandle | None = None
     exits: set[asyncio.Future[int]] = field(default_factory=set)
     removals: set[asyncio.Future[int]] = field(default_factory=set)
-    """Those who wait for its next end, and for it to be gone; they get its exit code."""
+    """Callers waiting for its next exit, and for its removal; they get its exit code."""
 
     @property
     def id(self) -> str:
@@ -60,7 +60,9 @@ class Entry:
 
     @property
     def is_restarting(self) -> bool:
-        """Until it runs again: who saw it `exited` in between would take it for given up."""
+        """True until it runs again: a client that saw `exited` in between would assume that it will not be
+        restarted.
+        """
         return self.standing.phase is Phase.WAITING or self.is_started_by_policy
 
 
@@ -74,7 +76,7 @@ class Table:
         return iter([entry for entry in self.by_id.values() if entry.is_created])
 
     def find(self, container: str) -> Entry:
-        """Return the container with this id, else with this name, else the one whose id begins so."""
+        """Return the container with this id, else with this name, else with this id prefix."""
         entry = self.by_id.get(container) or self.by_name.get(container.removeprefix("/"))
         if entry is None:
             match = resolve(container, [Candidate(id, each.spec.name) for id, each in self.by_id.items()])
@@ -84,7 +86,7 @@ class Table:
         return entry
 
     def add(self, kept: Kept) -> Entry:
-        """Take in a container that is about to be created, and hold its name. Raises AlreadyExists."""
+        """Add a container that is about to be created, and reserve its name. Raises AlreadyExists."""
         entry = Entry(kept, is_doubted=False, may_be_starting=False, is_created=False)
         self.hold_name(entry, kept.spec.name)
         self.by_id[kept.id] = entry
@@ -110,7 +112,7 @@ class Table:
         self._journal.remove(entry.id)
 
     async def store(self, entry: Entry, spec: OwnSpec) -> None:
-        """Give a container this spec, on the disk unless it goes with the next boot. Raises ResourceExhausted."""
+        """Persist a new spec, and sync it unless the container has `auto_remove`. Raises ResourceExhausted."""
         kept = replace(entry.kept, spec=spec)
         try:
             self._journal.write(kept)
@@ -124,22 +126,26 @@ class Table:
             ) from error
 
     def note(self, entry: Entry, standing: Standing) -> None:
-        """Give a container this standing, also if the disk refuses: on a full disk it has to be stopped and removed."""
+        """Set a container's state even if the write fails: on a full disk it must still be stopped and removed."""
         if standing != entry.standing:
             entry.kept = replace(entry.kept, standing=standing)
             try:
                 self._journal.write(entry.kept)
             except OSError as error:
-                log.warning("how a container stands cannot be remembered", container=entry.id, reason=error)
+                log.warning("failed to write container state to the journal", container=entry.id, reason=error)
 
     async def note_for_good(self, entry: Entry, standing: Standing) -> None:
-        """As `note`, and over a power cut if the container has a policy: to others it makes no difference."""
+        """Like `set_state`, but also sync it if the container has a restart policy; for others it makes no
+        difference.
+        """
         self.note(entry, standing)
         try:
             if has_policy(entry.spec):
                 await self._journal.sync(entry.id)
         except OSError as error:
-            log.warning("how a container stands may not outlive a power cut", container=entry.id, reason=error)
+            log.warning(
+                "failed to sync container state; it may be lost on power failure", container=entry.id, reason=error
+            )
 
 
 def not_found(container: str) -> NotFound:

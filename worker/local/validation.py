@@ -1,6 +1,6 @@
-"""Judge what is asked of a container of one's own, in Docker's words (pure).
+"""Validate a standalone container's spec, with Docker's error messages (pure).
 
-Its networks and ports are judged by `networks/`, its name by `names.py`.
+`networks/` validates its networks and ports, and `names.py` its name.
 """
 
 import re
@@ -23,7 +23,7 @@ _NANO_CPUS_MIN = 1_000_000
 
 
 def validate(spec: OwnSpec) -> None:
-    """Raise InvalidArgument that tells all that is wrong with `spec`."""
+    """Raise InvalidArgument that lists every problem of `spec`."""
     raise_if_any("invalid container", _problems(spec))
 
 

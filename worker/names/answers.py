@@ -1,8 +1,8 @@
-"""Decide what a container is told about a name of its networks (pure).
+"""Resolve a DNS query against the client container's networks (pure).
 
-A name means the first of these that there is: a service of the asker's own stack; any other service; a container; one
-of those with a network's name behind it. Of several networks that have it, the first counts. What is none of these is
-not ours, and is passed on by the server.
+A name resolves to the first of these that exists: a service of the client's own stack; any other service; a container;
+one of those with a network's name as suffix. If several networks have it, the first counts. The server forwards any
+other name upstream.
 """
 
 from collections.abc import Sequence
@@ -25,7 +25,7 @@ class Answer(NamedTuple):
 
 
 EMPTY = Answer()
-"""The name is there, and has nothing of that kind. "No such name" would end some resolvers' search for the others."""
+"""The name exists but has no record of that type. NXDOMAIN would stop some resolvers from querying other types."""
 
 
 class _Found(NamedTuple):
@@ -48,7 +48,7 @@ def decide(asker: Asker, name: bytes, kind: int) -> Answer | None:
 
 
 def searched_for(asker: Asker, name: bytes, domains: Sequence[bytes]) -> bytes:
-    """Return the name of ours of which a resolver makes `name` by one of its search domains, or nothing."""
+    """Return our name that a resolver expanded to `name` with one of its search domains, or nothing."""
     stems = (name[: -len(domain) - 1] for domain in domains if name.endswith(b"." + domain))
     return next((stem for stem in stems if _look_up(asker, stem) is not None), b"")
 
@@ -99,13 +99,13 @@ def _tasks(network: Network, services: Sequence[Service]) -> list[bytes]:
 
 
 def _is_port_of_ours(asker: Asker, name: bytes) -> bool:
-    """Whether it is `_port._protocol.NAME` (RFC 2782). Ports have no names here, and nobody else need be asked."""
+    """Whether it is `_port._protocol.NAME` (RFC 2782). Ports have no names here, and it need not be forwarded."""
     labels = name.split(b".", 2)
     return len(labels) == 3 and labels[1] in _SERVICE_PROTOCOLS and _look_up(asker, labels[2]) is not None
 
 
 def _backwards(asker: Asker, name: bytes, kind: int) -> Answer | None:
-    """Return who has an address of the asker's networks: a container, or the service that it stands for."""
+    """Answer a reverse lookup in the client's networks with a container, or the service of a virtual IP."""
     asked = _address_in(name)
     for network in asker.networks if asked else ():
         if address := network.within(asked):

@@ -1,7 +1,8 @@
-"""Keep a container that sends faster than can be answered from filling the socket in which everybody's questions wait.
+"""Flood protection: keep one container from filling the UDP socket that all queries share.
 
-The kernel drops anybody's when that is full. So from when it is crowded until it is empty again, the kernel is told to
-drop those of the busiest askers (socket(7), SO_ATTACH_FILTER). Who awaits its answers never crowds it.
+When the socket is full, the kernel drops every client's queries. So from when it is congested until it is empty again,
+a socket filter drops those of the busiest clients (socket(7), SO_ATTACH_FILTER). A client that waits for its answers
+never congests it.
 """
 
 import array
@@ -10,15 +11,15 @@ import struct
 from collections.abc import Iterable
 
 CROWDED = 1 / 8
-"""Of the socket's room: some thousand questions, which take a tenth of a second at most to answer."""
+"""Of the socket's buffer: a few thousand queries, which take at most a tenth of a second to answer."""
 MUTED_MAX = 256
 COUNTED_MAX = 1_024
-"""Then the counts are halved, so that who begins to flood later is soon among the busiest."""
+"""Beyond this the counts are halved, so that a client that starts flooding later is soon among the busiest."""
 
 _SO_ATTACH_FILTER, _SO_MEMINFO = 26, 55
 """asm-generic/socket.h."""
 _MEMORY = struct.Struct("=II")
-"""Bytes that wait in a socket, and that may (linux/sock_diag.h)."""
+"""The bytes queued in a socket, and its limit (linux/sock_diag.h)."""
 
 _STEP = struct.Struct("=HBBI")
 _LOAD, _IF_EQUAL, _RETURN = 0x20, 0x15, 0x06
@@ -31,13 +32,13 @@ class Crowd:
         self._socket = datagrams
         self._read: dict[str, int] = {}
         self._muted: list[str] = []
-        self._filter(())  # the server before may have been killed in a crowd
+        self._filter(())  # the previous server may have been killed with a filter attached
 
     def count(self, source: str) -> None:
         self._read[source] = self._read.get(source, 0) + 1
 
     def goes_on(self) -> None:
-        """Many questions were read, and more wait."""
+        """Many queries were read, and more are queued."""
         waiting, room = _MEMORY.unpack(self._socket.getsockopt(socket.SOL_SOCKET, _SO_MEMINFO, _MEMORY.size))
         if waiting > room * CROWDED:
             most = max(self._read.values())

@@ -1,4 +1,4 @@
-"""Tell pyswarmd that `pyswarm-names` is needed, or no longer. It goes by the file of names: this only has it look."""
+"""Ask pyswarmd to start or stop `pyswarm-names`. pyswarmd decides by the names file; this only triggers its check."""
 
 import asyncio
 import socket
@@ -23,7 +23,7 @@ class Demand:
         self._one_at_a_time = asyncio.Lock()
 
     async def make(self) -> None:
-        """Return once questions wait for the server or are answered. Raises Unavailable."""
+        """Return once queries are queued for the server or answered. Raises Unavailable."""
         namespace = self._paths.overlay_namespace.stat().st_ino
         if self._served == namespace:
             return
@@ -36,12 +36,12 @@ class Demand:
                         await asyncio.sleep(AGAIN_SECONDS)
         except TimeoutError as error:
             raise Unavailable(
-                "pyswarmd does not answer, and nobody else starts the containers' name server",
+                "pyswarmd does not answer, so the containers' DNS server cannot be started",
                 remedy="Start it: `systemctl start pyswarmd`.",
             ) from error
 
     async def withdraw(self) -> None:
-        """A pyswarmd that does not hear it looks by itself when it starts."""
+        """If pyswarmd misses the request, it checks by itself when it starts."""
         async with self._one_at_a_time:
             self._served = 0
             await tell_supervisor(self._paths.supervisor_socket, _LOOK, seconds=WITHDRAW_SECONDS)

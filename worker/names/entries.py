@@ -1,4 +1,4 @@
-"""What `pyswarm-names` is told of a node's views, and of what has changed in them (pure)."""
+"""Convert the node's network views and their changes into records for `pyswarm-names` (pure)."""
 
 from collections.abc import Iterator
 

@@ -1,6 +1,6 @@
-"""Make the sockets of `pyswarm-names` and send them over the standard input, which is a unix socket.
+"""Create the sockets of `pyswarm-names` and send them over standard input, which is a unix socket.
 
-    python -m pyswarm.worker.names.listen ROOT
+    python -m pyswarm.worker.dns.listen ROOT
 
 A one-shot of pyswarmd, which cannot enter the overlay namespace itself.
 """
@@ -16,7 +16,7 @@ from pyswarm.worker.network import namespaces
 from pyswarm.worker.supervisor.names_sockets import NamesSockets
 
 WAITING_BYTES = 4 << 20
-"""Room for some ten thousand questions, as the kernel counts them: they wait here while the server is restarted."""
+"""Enough for about ten thousand queries, as the kernel accounts them: they queue here while the server restarts."""
 WAITING_CONNECTIONS = 1_024
 
 _IP_FREEBIND, _SO_RCVBUFFORCE = 15, 33
@@ -39,11 +39,11 @@ def _at_port_53() -> tuple[socket.socket, socket.socket]:
     try:
         datagrams.setsockopt(socket.SOL_SOCKET, _SO_RCVBUFFORCE, WAITING_BYTES)
     except PermissionError:
-        # In a user namespace: as much as the machine allows everybody.
+        # In a user namespace: as much as the host allows unprivileged processes.
         datagrams.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, WAITING_BYTES)
     listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, True)
     for each in (datagrams, listener):
-        # The worker may still be furnishing the namespace.
+        # The worker may still be setting up the namespace.
         each.setsockopt(socket.IPPROTO_IP, _IP_FREEBIND, True)
         each.bind((OWN_RESOLVER, 53))
     listener.listen(WAITING_CONNECTIONS)

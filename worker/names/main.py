@@ -1,14 +1,14 @@
-"""`pyswarm-names`, the name server of a node's containers. Standard library only: it is to stay small.
+"""`pyswarm-names`, the DNS server for a node's containers. Standard library only, so that it stays small.
 
-    python -m pyswarm.worker.names.main --root ROOT
+    python -m pyswarm.worker.dns.main --root ROOT
 
-pyswarmd starts it, and hands it its sockets over the standard input (supervisor/names_sockets.py). SIGTERM ends it.
+pyswarmd starts it and passes it its sockets over standard input (supervisor/names_sockets.py). SIGTERM stops it.
 """
 
 import sys
 
 if __name__ == "__main__":
-    # asyncio does without, and OpenSSL would be a fifth of this process.
+    # asyncio works without ssl, and OpenSSL would take a fifth of this process's memory.
     sys.modules["ssl"] = None  # type: ignore[assignment]
 
 import asyncio
@@ -54,7 +54,7 @@ def _hand_over(sockets: NamesSockets) -> None:
         with sockets.door.accept()[0] as caller:
             sockets.send(caller)
     except OSError as error:
-        log.debug("who called for the sockets has not taken them", reason=error)
+        log.debug("failed to hand the sockets over", reason=error)
 
 
 def main() -> None:
@@ -69,7 +69,7 @@ def main() -> None:
     except OSError as error:
         sys.exit(f"pyswarm-names: it was given no sockets: {error}\nLeave it to pyswarmd to start it.")
     logging.configure(component="names")
-    # Each question that is passed on has a socket for each server that is asked.
+    # Each forwarded query needs one socket per upstream server.
     _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
     repair_timeouts()

@@ -1,7 +1,7 @@
-"""The worker's side of names: tell `pyswarm-names` what the node knows, and who may ask.
+"""The worker's side of DNS: give `pyswarm-names` the node's records, and the containers that may query it.
 
-It answers nothing itself. The server is pyswarmd's, and runs from the first container that is admitted until the node
-has had no network for a while. The way to it, and the namespace that it listens in, are the overlay's.
+It answers no queries itself. pyswarmd runs the server from when the first container is admitted until the node has had
+no network for a while. The overlay provides the route to it and the namespace that it listens in.
 """
 
 import asyncio
@@ -28,8 +28,9 @@ from pyswarm.worker.network.views import Changes, Views
 T = TypeVar("T")
 
 LOOK_SECONDS = 30.0
-"""The server ends at the second look that finds no network. To start it takes as long as ten containers do, and where
-one job follows the other each would wait for that."""
+"""The server stops at the second check that finds no network. Starting it takes as long as starting ten containers, and
+each of a series of jobs would otherwise wait for that.
+"""
 
 REPAIR_SECONDS = 4.0
 
@@ -37,14 +38,14 @@ _RATE_LIMIT_TABLE = Table("ip", rules.TABLE)
 
 
 class Names:
-    """A `views.Follower`. What a method has returned from is what the next question sees."""
+    """A `views.Follower`. Once a method has returned, the next query sees its effect."""
 
     def __init__(self, paths: NodePaths) -> None:
         self.failures = RepairFailures()
         self._paths = paths
         self._demand = Demand(paths)
         self._thread = ThreadPoolExecutor(max_workers=1, thread_name_prefix="names")
-        # The rest is the thread's.
+        # The rest belongs to the thread.
         self._views: Views | None = None
         self._admitted = admitted_in(paths.names_file)
         self._file = Writer(paths.names_file, self._everything)
@@ -52,7 +53,7 @@ class Names:
         """The overlay namespace in which floods are limited, by its inode."""
         self._rate_limit_rules = dumps.Census()
         self._looks_left = 0
-        """For so many looks the file stays without a network, and the server with it."""
+        """For this many more checks, the file and the server stay although there is no network."""
 
     async def converge(self, views: Views) -> None:
         had_file = self._paths.names_file.exists()
@@ -66,7 +67,7 @@ class Names:
         await self._run(lambda: self._follow(views, changes))
 
     async def keep(self) -> None:
-        """End the server when it has been of no use for a while, and restore its rules, until cancelled."""
+        """Stop the server when it has been idle for a while, and restore its rules, until cancelled."""
         async with asyncio.TaskGroup() as group:
             group.create_task(keep_looking(self.look, seconds=LOOK_SECONDS, at="the name server's use"), name="end-dns")
             repairing = keep_looking(
@@ -94,15 +95,15 @@ class Names:
         redirects: Sequence[str] | None = None,
         links: Sequence[tuple[str, str]] = (),
     ) -> None:
-        """Have a container's questions be answered; may be repeated, also with another address.
+        """Serve a container's queries; may be repeated, also with another address.
 
-        They come from `address`, which is on the link that leads to the server. `dns_servers` and `dns_search` are what
-        the container was to have instead of the machine's. `redirects` are the servers in the resolv.conf of one that
-        began without a network; None leaves them as they were. `links` are (alias, name), for this container alone.
+        They come from `address`, which is on the link that leads to the server. `dns_servers` and `dns_search` override
+        the host's. `redirects` are the servers in the resolv.conf of a container that started without a network; None
+        leaves them unchanged. `links` are (alias, name), for this container only.
 
         Raises InvalidArgument, FailedPrecondition, OSError, and Unavailable when pyswarmd does not start the server.
         """
-        # Passed on to that one, a question would come back here.
+        # A query forwarded to that address would loop back here.
         servers = tuple(each for each in map(_checked, dns_servers) if each != OWN_RESOLVER)
         admitted = Admitted(
             container_id, _checked(address), str(namespace), servers, tuple(dns_search), links=tuple(links)
@@ -112,11 +113,11 @@ class Names:
         await self._demand.make()
 
     async def dismiss(self, container_id: str) -> None:
-        """Forget a container. One that began without a network asks its own servers again."""
+        """Forget a container. One that started without a network queries its own servers again."""
         await self._run(lambda: self._dismiss(container_id))
 
     async def close(self) -> None:
-        """The server goes on."""
+        """The server keeps running."""
         await self._run(self._file.close)
         self._thread.shutdown()
 
@@ -215,5 +216,5 @@ def _checked(address: str) -> str:
 
 
 def _can_be_redirected(server: str) -> bool:
-    """A server on the container's loopback is its own, and the way to ours is IPv4."""
+    """A server on the container's loopback is its own, and ours is reachable only over IPv4."""
     return ":" not in server and not is_on_loopback(server)

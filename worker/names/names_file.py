@@ -1,7 +1,8 @@
-"""The file through which the worker tells `pyswarm-names`: all there is, then what has changed (records.py).
+"""The names file, through which the worker feeds `pyswarm-names`: a snapshot followed by changes (records.py).
 
-The worker appends, and now and then puts a shorter file in its place. The server looks before each question, so the two
-need no other word with each other, and either goes on without the other. Nothing is synced: it lasts until a boot.
+The worker appends, and occasionally replaces the file with a compacted one. The server checks it before each query, so
+the two need no other communication, and either keeps working without the other. It is never synced, since it lasts only
+until a boot.
 """
 
 import os
@@ -17,11 +18,11 @@ from pyswarm.worker.names.zone import Zone
 log = get_logger(__name__)
 
 SLACK_BYTES = 64 * 1024
-"""By how much what was appended may exceed what the file began with."""
+"""By how much the appended changes may exceed the initial snapshot."""
 
 
 class Writer:
-    """`everything` returns the records that say all there is now."""
+    """`everything` returns the records of a complete snapshot."""
 
     def __init__(self, path: Path, everything: Callable[[], Iterable[Record]]) -> None:
         self._path = path
@@ -82,7 +83,7 @@ class Reader:
         self._zone = Zone()
 
     def zone(self) -> Zone:
-        """Return what the file says now: by one system call where that is what it said before."""
+        """Return the current zone; this costs one system call if the file is unchanged."""
         if self._file is not None:
             found = os.fstat(self._file.fileno())
             if found.st_size != self._read_bytes:
@@ -126,7 +127,7 @@ class Reader:
 
 
 def admitted_in(path: Path) -> dict[str, records.Admitted]:
-    """Return the containers that a worker before has admitted, by id."""
+    """Return the containers that a previous worker admitted, by id."""
     found: dict[str, records.Admitted] = {}
     if path.exists():
         with path.open("rb") as file:
@@ -139,7 +140,7 @@ def admitted_in(path: Path) -> dict[str, records.Admitted]:
 
 
 def _records(file: BinaryIO) -> Iterator[Record]:
-    """Yield the records from where the file stands, and leave it before a line that is still being written."""
+    """Yield the records from the current position, and stop before a line that is still being written."""
     while line := file.readline():
         if not line.endswith(b"\n"):
             file.seek(-len(line), os.SEEK_CUR)

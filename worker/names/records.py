@@ -1,7 +1,7 @@
-"""What the worker tells `pyswarm-names`, and how it is written in their file (pure; docs/reference/seams.md).
+"""The records that the worker sends to `pyswarm-names`, and their file format (pure; docs/reference/seams.md).
 
-One record a line, as a JSON array that begins with its kind. A record replaces the one before of the same thing.
-Members may be added at the end: a reader leaves alone what it does not know.
+One record per line, as a JSON array that begins with its kind. A record replaces the previous one for the same object.
+Fields may be added at the end: a reader ignores those that it does not know.
 """
 
 import json
@@ -12,7 +12,9 @@ VERSION: Final = 1
 
 
 class Header(NamedTuple):
-    """The first line. The `whole_bytes` behind it say all that the file with the id `continues` said at its end."""
+    """The first line. The `whole_bytes` after it are equivalent to the final content of the file with id
+    `continues`.
+    """
 
     version: int
     id: str
@@ -48,9 +50,9 @@ class Endpoint(NamedTuple):
 
 
 class Admitted(NamedTuple):
-    """A container of this node, whose questions come from `address`. `redirects` are of the worker's concern alone.
+    """A container of this node, whose queries come from `address`. Only the worker uses `redirects`.
 
-    `links` are pairs of a name that this container alone has for another, and that one's name.
+    `links` are pairs of an alias that only this container has for another, and that one's name.
     """
 
     container_id: str

@@ -1,4 +1,4 @@
-"""The rules for names, as nft scripts (pure). Most containers need none: they have a route to the server."""
+"""nftables rules for DNS (pure). Most containers need none, since they have a route to the server."""
 
 from collections.abc import Sequence
 from ipaddress import IPv4Address
@@ -10,13 +10,13 @@ TABLE: Final = "pyswarm_names"
 REMOVAL: Final = f"add table ip {TABLE}\ndelete table ip {TABLE}\n"
 
 PACKETS_A_SECOND = 50_000
-"""More than anybody sends who awaits answers, and few enough to leave the server time to notice (crowd.py)."""
+"""More than any client sends that waits for answers, and few enough for the server to react (flood_filter.py)."""
 
 
 def redirecting(address: IPv4Address, servers: Sequence[IPv4Address]) -> str:
-    """Return the table of a container that began without a network, and still asks the `servers` it got then.
+    """Return the table of a container that started without a network, and still queries the `servers` it got then.
 
-    The answer has to come from the one that was asked, which only connection tracking remembers.
+    The answer must appear to come from the queried server, which only connection tracking remembers.
     """
     asked = ", ".join(map(str, sorted(set(servers))))
     return f"""\

@@ -1,6 +1,6 @@
-"""Answer containers' questions on one UDP and one TCP socket, which pyswarmd keeps open beyond this process.
+"""The DNS server: one UDP and one TCP socket, which pyswarmd keeps open across restarts of this process.
 
-What is ours is answered as it is read (answers.py); the rest is passed on by a task of its own (upstream.py).
+Local names are answered as they are read (answers.py); other queries are forwarded, each by its own task (upstream.py).
 """
 
 import asyncio
@@ -23,10 +23,10 @@ log = get_logger(__name__)
 
 QUESTION_BYTES = 4_096
 AT_A_TIME = 32
-"""Datagrams that are read before connections and replies have their turn."""
+"""How many datagrams are read before yielding to connections and replies."""
 IDLE_SECONDS = 10.0
 CATCH_UP_SECONDS = 5.0
-"""How often the file is read while nobody asks, so that the next question does not have to wait for that."""
+"""How often the file is read while idle, so that the next query does not have to wait for that."""
 FINISH_SECONDS = 0.5
 ACCEPT_AGAIN_SECONDS = 0.1
 
@@ -35,8 +35,9 @@ USUAL = Patience(0.3, 4.0, wire.SERVFAIL)
 WITHOUT_DOT = Patience(0.3, 2.0, wire.SERVFAIL)
 """Most likely a service that is not there yet."""
 ON_THE_WAY = Patience(0.0, 0.25, wire.NXDOMAIN)
-"""A name of ours with a search domain behind it. A machine of that name may exist, and the domain's server is near;
-more likely a resolver tries it first, and comes to ours when it hears that there is none."""
+"""A local name with a search domain appended. A host of that name may exist, and the domain's server is near; more
+likely a resolver tries this first, and falls back to the local name after NXDOMAIN.
+"""
 SEARCH_SECONDS = 1.0
 """For so long after an empty answer, the same question with a search domain is taken for the resolver's next try."""
 EMPTY_ANSWERS_KEPT = 1_024
@@ -77,7 +78,7 @@ class NameServer:
             self._file.close()
 
     async def finish(self) -> None:
-        """Leave further datagrams to the next server, and give those that were passed on a moment."""
+        """Leave further datagrams to the next server, and wait briefly for forwarded queries."""
         self._loop.remove_reader(self._datagrams.fileno())
         with suppress(TimeoutError):
             async with asyncio.timeout(FINISH_SECONDS):
@@ -124,7 +125,7 @@ class NameServer:
                 group.create_task(self._converse(connection, source))
             else:
                 connection.close()
-            await asyncio.sleep(0)  # a socket that is ready is not waited for: others get their turn here
+            await asyncio.sleep(0)  # accepting on a ready socket does not yield, so yield here
 
     async def _converse(self, connection: socket.socket, source: str) -> None:
         try:
@@ -145,7 +146,7 @@ class NameServer:
             self._connections.give_back(source)
 
     def _reply(self, message: bytes, source: str, *, is_stream: bool) -> bytes | Later:
-        """Return the reply, or what gets it from others; nothing when the message deserves none."""
+        """Return the reply, or a function that gets it from upstream; empty if the message gets no reply."""
         try:
             question = wire.read_question(message)
         except wire.Unanswerable as error:
@@ -198,7 +199,7 @@ class NameServer:
 
 
 def _servers_for(asker: Asker, machine: MachinesResolver) -> list[Server]:
-    """Return whom to ask. A question must not leave the networks of a container that nothing else may leave."""
+    """Return the upstream servers. A query must not leave the networks of a container that has only internal ones."""
     admitted = asker.admitted
     own = [Server(each, admitted.namespace if asker.has_within(each) else "") for each in admitted.dns_servers]
     if all(network.is_internal for network in asker.networks):

@@ -1,10 +1,10 @@
-"""Decide how much of the server one container may have, so that no other goes without (pure)."""
+"""Per-client quotas on the DNS server's resources, so that one container cannot starve the others (pure)."""
 
 from collections import Counter
 
 
 class Places:
-    """Something that is held for a while: `each` for one asker, and a few even when `total` are taken."""
+    """Counts held slots: `each` per client, and a few per client even when `total` are taken."""
 
     FEW = 4
 

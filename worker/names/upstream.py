@@ -1,7 +1,8 @@
-"""Pass on a question that is not ours: to the machine's name servers, or to those that the container was given.
+"""Forward DNS queries upstream: to the host's DNS servers, or to those configured for the container.
 
-Each is asked from a port of the kernel's choice under a random id. They are asked from the machine's namespace, where
-its own resolver is reached and no overlay subnet is in the way; what only the container reaches is asked from there.
+Each query uses a kernel-chosen source port and a random id. It is sent from the host's namespace, where the host's
+resolver is reachable and no overlay subnet is in the way; a server that only the container reaches is queried from the
+container's.
 """
 
 import asyncio
@@ -19,22 +20,22 @@ from pyswarm.worker.names.zone import small
 log = get_logger(__name__)
 
 SERVERS_MAX = 3
-"""As many as resolv.conf(5) has a resolver ask."""
+"""As many as a resolver uses, according to resolv.conf(5)."""
 AGAIN_SECONDS = 1.0
 _DATAGRAM_BYTES = wire.DATAGRAM_BYTES + 1
-"""Enough to see that a reply is longer than any asker gets it."""
+"""Enough to detect a reply that is longer than any client accepts."""
 _ASK_ANOTHER = (wire.SERVFAIL, wire.NOTIMP, wire.REFUSED)
 
 
 class Server(NamedTuple):
-    """`namespace` is the container's where it is asked from there."""
+    """`namespace` is the container's if the server is queried from there."""
 
     address: str
     namespace: str = ""
 
 
 class Patience(NamedTuple):
-    """How long until the next server is asked as well, how long in all, and what the asker is told then."""
+    """The delay before the next server is queried too, the total timeout, and the response code after it."""
 
     next_seconds: float
     total_seconds: float
@@ -66,7 +67,7 @@ class MachinesResolver:
 async def pass_on(
     question: wire.Question, message: bytes, servers: Sequence[Server], patience: Patience, *, is_stream: bool
 ) -> bytes:
-    """Return the first reply that says something, else the last refusal, else the code of `patience`."""
+    """Return the first conclusive reply, else the last refusal, else the code of `policy`."""
     reply = b""
     loop = asyncio.get_running_loop()
     deadline = loop.time() + patience.total_seconds
@@ -104,7 +105,7 @@ async def _ask(server: Server, question: wire.Question, message: bytes, *, is_st
             own.connect(where)
             return await _by_datagrams(own, question, message)
     except (OSError, EOFError) as error:
-        log.debug("a name server is not reached", server=server.address, reason=error)
+        log.debug("an upstream DNS server is unreachable", server=server.address, reason=error)
         return b""
 
 
@@ -117,7 +118,7 @@ async def _by_datagrams(own: socket.socket, question: wire.Question, message: by
                     reply = await asyncio.get_running_loop().sock_recv(own, _DATAGRAM_BYTES)
                     if wire.is_reply_to(question, message[:2], reply):
                         return reply
-                    await asyncio.sleep(0)  # whoever sends wrong ones without end does not keep the server
+                    await asyncio.sleep(0)  # a flood of wrong replies must not starve the server
         except TimeoutError:
             continue
 
@@ -152,7 +153,7 @@ async def _exactly(stream: socket.socket, count: int) -> bytes:
 def _new_socket(family: int, kind: int, namespace: str) -> socket.socket:
     if not namespace:
         return socket.socket(family, kind)
-    # Only now: few nodes have such a container, and entering a namespace takes ctypes, which takes memory.
+    # Imported lazily: few nodes have such a container, and entering a namespace needs ctypes, which costs memory.
     from pyswarm.worker.network import namespaces
 
     return namespaces.within(Path(namespace), lambda: socket.socket(family, kind))

@@ -1,6 +1,6 @@
-"""Read questions and write answers of the domain name system (pure): RFC 1035, and RFC 6891 for EDNS.
+"""The DNS wire format (pure): parse queries and encode answers, per RFC 1035 and RFC 6891 (EDNS).
 
-Only as much as a server takes that answers with addresses and names, and passes all else on as it came.
+Only what a server needs that answers with addresses and names, and forwards everything else unchanged.
 """
 
 import struct
@@ -43,9 +43,9 @@ _OWN_OPT_BYTES = 1 + _RECORD.size
 
 
 class Question(NamedTuple):
-    """`name` is in small letters, with dots between its labels. `head` is the message up to the question's end.
+    """`name` is in lower case, with dots between its labels. `head` is the message up to the question's end.
 
-    `edns_bytes` is how long a datagram the asker takes, 0 when it does not speak EDNS.
+    `edns_bytes` is the largest datagram that the client accepts, 0 if it does not support EDNS.
     """
 
     name: bytes
@@ -60,7 +60,7 @@ class Question(NamedTuple):
 
 
 class Unanswerable(Exception):
-    """The message is no question that is served. `reply` says so; it is empty where nothing is to be said."""
+    """The message is not a supported query. `reply` is the error response; empty if none is to be sent."""
 
     def __init__(self, reply: bytes = b"") -> None:
         super().__init__()
@@ -96,7 +96,7 @@ def _question_in(message: bytes, additional: int) -> Question:
     kind, group = _TYPE_AND_CLASS.unpack_from(message, at + 1)
     at += 1 + _TYPE_AND_CLASS.size
     edns_bytes = version = 0
-    # A signature may follow or stand in its place: that is for whom the question is passed on to.
+    # A signature may follow or replace it; that is left to the upstream server.
     if additional and message[at] == 0:
         record, size, ttl, length = _RECORD.unpack_from(message, at + 1)
         if at + _OWN_OPT_BYTES + length > len(message):
@@ -118,7 +118,7 @@ def room_for(question: Question, value_bytes: int, limit_bytes: int) -> int:
 def answer(
     question: Question, code: int = NOERROR, kind: int = A, values: Sequence[bytes] = (), *, is_truncated: bool = False
 ) -> bytes:
-    """Return an answer with records of one kind. The question is repeated as it was spelled: askers compare it."""
+    """Return an answer with records of one kind. The question is repeated as it was spelled: clients compare it."""
     head = question.head
     flags = _IS_ANSWER | _RECURSION_AVAILABLE | head[2] << 8 & _RECURSION_DESIRED | code & 0xF
     if is_truncated:
@@ -159,7 +159,7 @@ def is_reply_to(question: Question, id: bytes, reply: bytes) -> bool:
 
 
 def passed_back(question: Question, reply: bytes, limit_bytes: int) -> bytes:
-    """Return another server's reply for the asker: under its id, or the word to ask over TCP when it is too long."""
+    """Return an upstream reply under the client's id, or a truncated one (retry over TCP) if it is too long."""
     if len(reply) > limit_bytes:
         return answer(question, code_of(reply), is_truncated=True)
     return question.head[:2] + reply[2:]

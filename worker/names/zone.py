@@ -1,7 +1,6 @@
-"""All that `pyswarm-names` knows, arranged so that a question costs the same however much that is (pure).
+"""The in-memory zone of `pyswarm-names`, indexed so that a query's cost does not depend on its size (pure).
 
-Records go in, each at a cost of its own; what a question is answered with is decided in answers.py. Addresses are their
-four bytes, names are in small letters.
+Records are applied incrementally; answers.py resolves queries. Addresses are four bytes, and names are in lower case.
 """
 
 from collections.abc import Collection, Sequence
@@ -41,7 +40,7 @@ class Network:
         self.endpoints: dict[bytes, Endpoint] = {}
         self.services_named: dict[bytes, list[Service]] = {}
         self.endpoints_named: dict[bytes, Endpoint | dict[bytes, Endpoint]] = {}
-        """Nearly every name is of one, which is kept as it is: a table for each would take more than all the rest."""
+        """Nearly every name has one endpoint, which is stored directly: a dict for each would outweigh all the rest."""
         self.service_at: dict[bytes, Service] = {}
         self.serving: dict[str, set[bytes]] = {}
         """Addresses by service id."""
@@ -75,7 +74,7 @@ class Network:
 
 
 class Asker(NamedTuple):
-    """A container that asks: its networks in the order of their names, and what was said of it when it was admitted."""
+    """A querying container: its networks in the order of their names, and its admission record."""
 
     networks: tuple[Network, ...]
     stack: str
@@ -117,7 +116,7 @@ class Zone:
                 self._dismiss(record.container_id)
 
     def asker(self, source: str) -> Asker | None:
-        """Return who asks from an address, None when that is on no network of this node."""
+        """Return the client at an address, None if that is on no network of this node."""
         found = self._askers.get(source)
         if found is None and (found := self._find(source)) is not None:
             if len(self._askers) >= ASKERS_KEPT:
@@ -202,7 +201,7 @@ class Zone:
 
 
 def small(name: str) -> bytes:
-    """Return a name as questions are compared with it: only the letters of ASCII have a case there (RFC 4343)."""
+    """Normalize a name for comparison with queries: only ASCII letters are case-insensitive (RFC 4343)."""
     return name.encode(errors="replace").lower().removesuffix(b".")
 
 

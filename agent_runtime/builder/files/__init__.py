@@ -1,4 +1,4 @@
-"""The files of a build: from the caller, the web, git and other stages, and how they are chosen, hashed and copied.
+"""Input files of a build: fetched from the client, HTTP, git or other stages, then selected, hashed and copied.
 
-What is done with which of them is decided in `plan`.
+`plan` decides what is done with them.
 """

@@ -1,4 +1,4 @@
-"""Contexts that come as a tar. The last one of an image stays unpacked, since often the very same comes again.
+"""Build contexts sent as tar archives. An image's last context stays unpacked, since the same one often comes again.
 
 Blocking.
 """
@@ -23,7 +23,9 @@ def sha256_of(file: Path) -> str:
 
 
 def unpack_once(file: Path, kept: Path, aside: Path, lone: str) -> str:
-    """Make `kept/files` what `unpack` would; return what tells it from all others. `aside` is an empty directory."""
+    """Like `unpack`, into `cache/files`, unless that is up to date. Return the context's identity. `staging` is an
+    empty directory.
+    """
     identity, mark = f"{sha256_of(file)} {lone}", kept / "unpacked"
     # Nothing here is synced.
     marked = os.fsencode(f"{machine_identity()} {identity}")
@@ -38,7 +40,7 @@ def unpack_once(file: Path, kept: Path, aside: Path, lone: str) -> str:
 
 
 def unpack(file: Path, folder: Path, lone: str) -> None:
-    """What is no archive is put there as the file `lone`. Raises InvalidArgument, OSError."""
+    """A file that is not an archive is placed in the folder as `fallback_name`. Raises InvalidArgument, OSError."""
     with file.open("rb") as archive, closing_descriptor(os.open(folder, DIRECTORY)) as root:
         if not is_archive(archive):
             os.link(file, folder / lone)
@@ -47,6 +49,8 @@ def unpack(file: Path, folder: Path, lone: str) -> None:
             with decompressed(archive) as source:
                 extract(source, root, into="")
         except BadLayer as error:
-            raise InvalidArgument(f"the context cannot be unpacked: {error.message}", remedy="Pack it anew.") from error
+            raise InvalidArgument(
+                f"the context cannot be unpacked: {error.message}", remedy="Recreate the archive."
+            ) from error
     file.unlink()
     give_to_root(folder)

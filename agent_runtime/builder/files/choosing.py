@@ -1,6 +1,6 @@
-"""Which files of a tree a source means, and a digest of what they are. Blocking.
+"""Select the files of a tree that a COPY or mount source matches, and digest them. Blocking.
 
-Every path is resolved with the tree's top as its root. Only a source itself is followed if it is a link.
+Every path is resolved with the top of the tree as its root. Symlinks are followed only in the source path itself.
 """
 
 import errno
@@ -25,7 +25,7 @@ _NOT_THERE = (errno.ENOENT, errno.ENOTDIR, errno.ELOOP)
 
 
 class Item(NamedTuple):
-    """`path` leads to it from the tree's top without any link; `name` is where it goes in the destination."""
+    """`path` is relative to the top of the tree and contains no symlinks; `name` is the path in the destination."""
 
     path: str
     name: str
@@ -33,7 +33,7 @@ class Item(NamedTuple):
 
 
 class Chosen(NamedTuple):
-    """One match of a source. `is_file`: its one item may become the destination itself."""
+    """One match of a source. With `is_file`, its single item may become the destination itself."""
 
     root: int
     items: Sequence[Item]
@@ -41,13 +41,13 @@ class Chosen(NamedTuple):
 
 
 def choose(root: int, source: str, *, excludes: Sequence[str] = (), keeps_parents: bool = False) -> list[Chosen]:
-    """Return what a source matches: of a directory what is in it. Raises NotFound for a plain name that is missing."""
+    """Return what a source matches; for a directory, its contents. Raises NotFound if a literal path is missing."""
     pattern = clean_path(source)
     if not has_wildcard(pattern) and not _is_there(root, pattern):
         raise NotFound(f'"{pattern}": not found', remedy="Is it in the context or stage, and not in .dockerignore?")
     paths = list(_matches(root, pattern, any_depth=keeps_parents)) if has_wildcard(pattern) else [pattern]
     if keeps_parents:
-        # What stands before `/./` is left out of the names.
+        # The part before `/./` is left out of the names.
         before = clean_path(source.partition("/./")[0]).rstrip("/").count("/") if "/./" in source else 0
         return [_with_parents(root, path, before, excludes) for path in paths]
     left_out = Patterns(excludes)
@@ -62,7 +62,7 @@ def choose(root: int, source: str, *, excludes: Sequence[str] = (), keeps_parent
 
 
 def shown(root: int, path: str) -> Chosen:
-    """Return what a mount of a path shows. Raises NotFound."""
+    """Return the files that a bind mount of `path` exposes. Raises NotFound."""
     if not _is_there(root, path):
         raise NotFound(f'"{path}": not found', remedy="Is it in the context or stage, and not in .dockerignore?")
     item = _item(root, path, "")
@@ -81,7 +81,7 @@ def _is_there(root: int, path: str, flags: int = 0) -> bool:
 
 
 def _item(root: int, path: str, name: str) -> Item:
-    """A link that leads nowhere stands for itself."""
+    """A dangling symlink is selected as itself."""
     folder, _, last = path.rpartition("/")
     real = follow_links(root, path) if _is_there(root, path) else f"{follow_links(root, folder or '/')}/{last}"
     real = real.lstrip("/") or "."
@@ -153,6 +153,6 @@ def _inside(root: int, path: str, found: os.stat_result, remembers: bool) -> obj
         with open(file, "rb", buffering=0, closefd=False) as reading:
             content = hashlib.file_digest(reading, "sha256").digest()
         if remembers:
-            with suppress(OSError):  # where there is no room for it, the file is read again next time
+            with suppress(OSError):  # if there is no space for the attribute, the file is read again next time
                 os.setxattr(file, _DIGEST, content)
         return attributes, content

@@ -1,6 +1,6 @@
-"""Write chosen files into a root file system, as COPY, ADD and WORKDIR do. Blocking.
+"""Write selected files into a root file system, as COPY, ADD and WORKDIR do. Blocking.
 
-The image's links on the way to a destination are followed, and never lead out of it.
+Symlinks of the image in a destination path are followed, and never lead outside the root.
 """
 
 import os
@@ -29,7 +29,7 @@ Owner = tuple[int, int]
 
 
 def owner_of(root: int, text: str) -> Owner | None:
-    """Return who `user[:group]` is in a root file system; a user alone stands for the group of the same number.
+    """Resolve `user[:group]` in a root file system. A numeric user without a group gets the group of the same number.
 
     Raises InvalidArgument.
     """
@@ -41,7 +41,7 @@ def owner_of(root: int, text: str) -> Owner | None:
 
 
 def make_folder(root: int, path: str, owner: Owner | None) -> None:
-    """Make a directory with those above it, where they are missing. Raises FailedPrecondition."""
+    """Create a directory and its missing parents. Raises FailedPrecondition."""
     with _folders(root, owner) as folders:
         folders.place([*parts_of(follow_links(root, path)), ""])
 
@@ -76,7 +76,7 @@ def _is_folder(root: int, path: str) -> bool:
 
 @contextmanager
 def _folders(root: int, owner: Owner | None) -> Iterator[Folders]:
-    """Yield what makes directories on the way; they are the owner's in the end."""
+    """Yield a helper that creates parent directories, and change their owner on exit."""
     try:
         with Folders(root) as folders:
             yield folders
@@ -93,7 +93,7 @@ class _Writer:
         self._owner = owner
         self._mode = mode
         self._times: dict[str, int] = {}
-        """Of directories: they come last, since writing into one changes its time."""
+        """Modification times of directories. They are set last, since writing into a directory changes its time."""
         self._first_names: dict[tuple[int, int], str] = {}
         self._linked: dict[str, tuple[int, int]] = {}
 
@@ -117,7 +117,7 @@ class _Writer:
         self._dress(source, item, place)
 
     def _make(self, source: int, item: Item, place: Place) -> bool:
-        """Return whether it is a new file, not one more name of another."""
+        """Return whether a new file was created, rather than a hard link to an earlier one."""
         found, parent, name = item.found, place.parent, place.name
         if stat.S_ISLNK(found.st_mode):
             os.symlink(os.readlink(item.path, dir_fd=source), name, dir_fd=parent)
@@ -140,7 +140,7 @@ class _Writer:
         return True
 
     def _dress(self, source: int, item: Item, place: Place) -> None:
-        """Owner, mode, attributes: each would undo something of the next."""
+        """Set owner, mode and extended attributes, in this order: each would undo part of the next."""
         found, parent, name = item.found, place.parent, place.name
         os.chown(name, *(self._owner or (found.st_uid, found.st_gid)), dir_fd=parent, follow_symlinks=False)
         if not stat.S_ISLNK(found.st_mode):
@@ -158,7 +158,7 @@ class _Writer:
 
 
 def is_archive(file: IO[bytes]) -> bool:
-    """Whether a file is a tar, compressed or not: by what is in it, whatever it is called."""
+    """Return whether a file is a tar archive, compressed or not, going by its content rather than its name."""
     try:
         with decompressed(file) as source:
             tarfile.TarInfo.frombuf(source.read(tarfile.BLOCKSIZE), "utf-8", "surrogateescape")

@@ -1,4 +1,6 @@
-"""Files from the web, by the node's own network, proxies and certificates; fetched again only if they have changed."""
+"""HTTP downloads for builds, with the node's network, proxies and certificates. Unchanged files are not
+fetched again.
+"""
 
 import asyncio
 import os
@@ -21,7 +23,7 @@ _PIECE_BYTES = 1 << 20
 
 
 async def download(web: Web, address: str, file: Path, tag: Path) -> None:
-    """Make `file` what an address has, of mode 0600. `tag` keeps its ETag. Raises NotFound, Unavailable, OSError."""
+    """Download a URL to `file`, with mode 0600. `tag` stores its ETag. Raises NotFound, Unavailable, OSError."""
     shown, headers = without_login(address), {"Accept-Encoding": "identity"}
     if file.exists() and tag.exists():
         headers["If-None-Match"] = tag.read_text()
@@ -60,14 +62,14 @@ async def _pieces(answer: aiohttp.ClientResponse) -> AsyncIterator[bytes]:
 
 
 async def spool(pieces: AsyncIterator[bytes], file: Path, *, syncs: bool = False) -> int:
-    """Write what comes into a new file of mode 0600; return how much it was. Raises OSError, InvalidArgument."""
+    """Write a stream to a new file with mode 0600 and return its size. Raises OSError, InvalidArgument."""
     size = 0
     with os.fdopen(os.open(file, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600), "wb") as out:
         async for piece in pieces:
             size += len(piece)
             if size > STREAM_BYTES_MAX:
                 raise InvalidArgument(
-                    f"more than {STREAM_BYTES_MAX >> 30} GiB have come", remedy="No layer holds that."
+                    f"the input is larger than {STREAM_BYTES_MAX >> 30} GiB", remedy="No layer holds that."
                 )
             await to_its_end(partial(out.write, piece), takes_long=True)
         out.flush()

@@ -1,6 +1,6 @@
-"""Files from git repositories, fetched by the node's own `git`.
+"""Git sources, fetched with the node's `git` program.
 
-It runs as nobody, without a way to more rights, and reaches its directory only through a mount that it alone sees.
+git runs as the user `nobody` with no_new_privs, and reaches its directory only through a mount in a private namespace.
 """
 
 import asyncio
@@ -38,7 +38,9 @@ _REMEDY = "Try `git ls-remote ADDRESS` on this node. A private one needs --ssh d
 
 
 class Git:
-    """One repository. `home` is an empty directory; `login` are variables of `plan/git_login.py`."""
+    """One repository. `home` is an empty directory; `login` holds the environment variables from
+    `plan/git_login.py`.
+    """
 
     def __init__(self, repository: Repository, home: Path, login: Mapping[str, str]) -> None:
         for program in ("git", "setpriv"):
@@ -48,11 +50,11 @@ class Git:
         self._home = home
         self._login = login
         self.tag = ""
-        """The whole name of the tag by which `commit` was found."""
+        """Full name of the tag through which `commit` was resolved."""
         os.chown(home, NOBODY, NOBODY)
 
     async def commit(self) -> str:
-        """Return the commit that is meant now. Raises NotFound, Unavailable."""
+        """Resolve the ref to a commit. Raises NotFound, Unavailable."""
         ref = self._ref
         if _COMMIT.fullmatch(ref):
             return ref
@@ -73,7 +75,7 @@ class Git:
         try:
             await self._run(*inside, "fetch", "-q", "--depth=1", "--no-tags", "origin", commit, *tags)
         except Unavailable:
-            # Simple servers give neither single commits nor a part of the history.
+            # Simple servers support neither fetching a single commit nor shallow fetches.
             await self._run(*inside, "fetch", "-q", "--tags", "origin")
         await self._run(*inside, "checkout", "-q", "--detach", commit)
         if os.path.lexists(files / ".gitmodules"):
@@ -98,7 +100,7 @@ class Git:
 
     def _spawn(self, words: Sequence[str], said: int, complained: int) -> int:
         mount(str(self._home), _HOME, "", n.MS_BIND)
-        os.chdir(_HOME)  # of this thread alone, as its mounts
+        os.chdir(_HOME)  # affects this thread only, like the mount
         inherited = {
             name: text for name, text in os.environ.items() if name == "PATH" or name.lower().endswith("proxy")
         }
@@ -115,7 +117,7 @@ class Git:
 
 
 async def _ended(pid: int) -> int:
-    """Return a child's wait status; all of its group are gone then, also when nobody waits any longer."""
+    """Return a child's wait status. Its whole process group is killed, also on cancellation."""
     loop, has_ended, pidfd = asyncio.get_running_loop(), asyncio.Event(), os.pidfd_open(pid)
     loop.add_reader(pidfd, has_ended.set)
     try:
@@ -124,7 +126,7 @@ async def _ended(pid: int) -> int:
     finally:
         loop.remove_reader(pidfd)
         os.close(pidfd)
-        os.killpg(pid, signal.SIGKILL)  # its number is not free before it was waited for
+        os.killpg(pid, signal.SIGKILL)  # the pid cannot be reused before the child is reaped
         status = (await to_its_end(partial(os.waitpid, pid, 0)))[1]
     return status
 

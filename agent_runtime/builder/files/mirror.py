@@ -1,6 +1,7 @@
-"""A copy of a directory of the caller's, kept from build to build, so that only what has changed is sent.
+"""Incremental copy of a client's context directory, cached between builds so that only changes are sent.
 
-Its index is taken away while the copy changes and written last: without one, or after a boot, the copy begins anew.
+The index is removed while the copy changes, and written last. Without an index, or after a reboot, the copy starts from
+scratch.
 """
 
 import os
@@ -38,7 +39,7 @@ class _Entry(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 async def bring_up_to_date(folder: Path, talk: Conversation, context: str, only: Sequence[str]) -> int:
-    """Make `folder/files` what the caller has; return how many bytes it had to send. Raises OSError, SwarmError."""
+    """Sync `folder/files` with the client's directory and return the bytes transferred. Raises OSError, SwarmError."""
     async with talk.asking(files=pb.FilesQuestion(context=context, only=only)) as question:
         entries = await _listed(question)
         links = (os.fsdecode(each.path) for each in entries if stat.S_ISLNK(each.mode))
@@ -49,7 +50,7 @@ async def bring_up_to_date(folder: Path, talk: Conversation, context: str, only:
         ):
             return await _follow(folder, entries, question)
         await _received(question, [], entries, -1)
-    # Nobody can tell what a source needs that leads through a link.
+    # A source that passes through a symlink may need any file, so fetch the whole context.
     return await bring_up_to_date(folder, talk, context, ())
 
 
@@ -73,7 +74,9 @@ async def _follow(folder: Path, entries: list[_Entry], question: Question) -> in
 
 
 def _rearrange(index: Path, files: Path, entries: Sequence[_Entry]) -> list[int] | None:
-    """Remove what is outdated and make what is missing, files still empty. Return those; None if all is as it was."""
+    """Remove outdated entries and create missing ones, with files still empty. Return their indexes, or None if nothing
+    changed.
+    """
     former = _read_index(index)
     if former == entries:
         return None
@@ -113,7 +116,7 @@ def _read_index(index: Path) -> list[_Entry] | None:
 
 
 def _check(entries: Iterable[_Entry]) -> None:
-    """Each must lie in a directory that came before it: so no path leads through a link, or out."""
+    """Each entry must be in a directory listed before it, so that no path passes through a symlink or escapes."""
     folders, seen = {b""}, set()
     for entry in entries:
         folder, slash, name = entry.path.rpartition(b"/")
@@ -135,7 +138,7 @@ async def _received(question: Question, missing: Sequence[int], entries: Sequenc
     async for answer in question.answers():
         if answer.data:
             if answer.entry not in wanted:
-                raise InvalidArgument("a file of the context was sent that nobody has asked for", remedy=_REMEDY)
+                raise InvalidArgument("the client sent a context file that was not requested", remedy=_REMEDY)
             batch.append((wanted[answer.entry], answer.data))
             size += len(answer.data)
         if batch and (answer.is_last or size - written >= _BATCH_BYTES or len(batch) >= _BATCH_PIECES):

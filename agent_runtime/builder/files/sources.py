@@ -1,4 +1,4 @@
-"""Where one build has its files from: contexts of any kind, the web and git. All stay until the build ends."""
+"""Sources of one build's files: contexts of any kind, HTTP and git. All stay available until the build ends."""
 
 import os
 import stat
@@ -38,7 +38,7 @@ from pyswarm.proto.v1 import build_pb2 as pb
 
 
 class Sources:
-    """`kept` ends with the build; `scratch` is emptied then."""
+    """`cleanup` is closed when the build ends; `scratch` is emptied then."""
 
     def __init__(
         self,
@@ -61,10 +61,10 @@ class Sources:
         self._identities: dict[str, str] = {}
         self._count = 0
         self.needed: Mapping[str, Sequence[str]] = {}
-        """The patterns that are read of each context."""
+        """The patterns that the build reads from each context."""
 
     def new(self) -> Path:
-        """Return a name that nothing has yet."""
+        """Return an unused path in the scratch directory."""
         self._count += 1
         return self._scratch / str(self._count)
 
@@ -115,7 +115,7 @@ class Sources:
         return Tree([str(folder)], ascii((identity, patterns)) if identity else "")
 
     async def _fetched(self, name: str) -> Path:
-        """Return a directory with all of a context that is no directory of the caller's."""
+        """Return a directory with the unfiltered contents of a context that is not a client directory."""
         if name not in self._whole:
             wanted = self._wanted(name)
             shown = without_login(wanted.address) or "build context"
@@ -130,7 +130,7 @@ class Sources:
         file, folder = self.new(), self.new()
         folder.mkdir()
         folder.chmod(0o755)
-        # What is no archive is the Dockerfile itself.
+        # A file that is not an archive is the Dockerfile itself.
         lone = file_name_of(wanted.address) if name else "Dockerfile"
         if wanted.archive:
             async with self._talk.asking(archive=name) as question:
@@ -151,7 +151,7 @@ class Sources:
         return folder
 
     async def web(self, address: str, checksum: str = "") -> Path:
-        """Return a directory with the one file of an address."""
+        """Download a URL and return a directory that contains only that file."""
         name, folder = file_name_of(address), self.new()
         folder.mkdir()
         async with self._folders.taken("source.http", address, without_login(address), sharing="locked") as kept:
@@ -162,14 +162,14 @@ class Sources:
                 await download(self._web, address, file, kept / "tag")
                 if checksum and (found := await to_its_end(partial(sha256_of, file), takes_long=True)) != checksum:
                     remedy = "If the file was meant to change, change --checksum."
-                    raise InvalidArgument(f"digest mismatch: {found} has come instead of {checksum}", remedy=remedy)
+                    raise InvalidArgument(f"digest mismatch: got {found}, expected {checksum}", remedy=remedy)
             os.link(file, folder / name)
         return folder
 
     async def git(self, address: str, checksum: str = "", *, keeps_git: bool = False) -> Path:
-        """Return the directory that an address means."""
+        """Check out a git URL and return the directory that it refers to."""
         repository, home = repository_of(address), self.new()
-        assert repository is not None, "the caller has looked"
+        assert repository is not None, "the caller has checked that this is a git URL"
         home.mkdir()
         remote, login = git_login.apart(repository.remote)
         git = Git(replace(repository, remote=remote), home, login or await self._git_login(remote))
@@ -187,7 +187,7 @@ class Sources:
             try:
                 os.close(openat2(root, repository.directory, DIRECTORY, resolve=IN_ROOT))
             except OSError as error:
-                raise NotFound(f"{shown} has no directory {repository.directory}", remedy="Look at it.") from error
+                raise NotFound(f"{shown} has no directory {repository.directory}", remedy="Check the path.") from error
             return kept / "files" / follow_links(root, repository.directory).lstrip("/")
 
     async def _git_login(self, remote: str) -> dict[str, str]:

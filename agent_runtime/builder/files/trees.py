@@ -1,4 +1,4 @@
-"""Directories and stacks of layers as trees of files: opened, mounted, and doubled by hard links. Blocking."""
+"""File trees made of directories or layer stacks: open them, mount them, and copy them with hard links. Blocking."""
 
 import os
 import stat
@@ -24,11 +24,11 @@ DIRECTORY = os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC
 
 
 class Tree(NamedTuple):
-    """Files that stay as they are while a build reads them: `layers` are directories, the lowest first.
+    """Files that do not change while a build reads them. `layers` are directories, the lowest first.
 
-    `identity` is the same for the same files, where that is known without reading them. `remembers`: files may be
-    marked with their digests, since nobody else could have marked them. `is_overlay`: they are an image's
-    layers, which may have whiteouts.
+    `identity` is equal for equal files, where that is known without reading them. With `remembers`, digests may be
+    cached in extended attributes, because only the builder can have set those. With `is_overlay`, the directories are
+    image layers and may contain whiteouts.
     """
 
     layers: Sequence[str]
@@ -69,7 +69,7 @@ def opened(tree: Tree, scratch: Path) -> Iterator[int]:
 
 
 def with_own_mounts(work: Callable[[], T]) -> T:
-    """Do something in a passing thread with a mount namespace of its own: what it mounts nobody else sees."""
+    """Run `work` in a temporary thread with a private mount namespace, so that its mounts are invisible elsewhere."""
 
     def apart() -> T:
         unshare(n.CLONE_NEWNS)
@@ -81,7 +81,7 @@ def with_own_mounts(work: Callable[[], T]) -> T:
 
 
 def part_of(detached: int, path: str, scratch: Path) -> int:
-    """Return a detached mount of a file or directory of a detached mount, which is used up by that."""
+    """Return a detached mount of a file or directory inside a detached mount, which this consumes."""
     if path == "/":
         return detached
 
@@ -96,7 +96,7 @@ def part_of(detached: int, path: str, scratch: Path) -> int:
 
 
 def children(root: int, start: str, folder: str) -> list[tuple[str, bool]]:
-    """Return the names in `start/folder` of a tree by their bytes, each with whether it is a directory."""
+    """List `start/folder` of a tree in byte order, as pairs of name and whether it is a directory."""
     with (
         closing_descriptor(openat2(root, f"/{start}/{folder}", DIRECTORY, resolve=IN_ROOT)) as opened_folder,
         os.scandir(opened_folder) as entries,
@@ -106,7 +106,7 @@ def children(root: int, start: str, folder: str) -> list[tuple[str, bool]]:
 
 
 def link_tree(source: str, target: Path, *, without: Sequence[str] = ()) -> None:
-    """Make a directory with the files of another, as more names of them."""
+    """Copy a directory tree with hard links."""
     target.mkdir()
     folders = ["."]
     with closing_descriptor(os.open(source, DIRECTORY)) as old, closing_descriptor(os.open(target, DIRECTORY)) as new:
@@ -122,7 +122,9 @@ def link_tree(source: str, target: Path, *, without: Sequence[str] = ()) -> None
 
 
 def give_to_root(folder: Path, *, evens_modes: bool = False) -> None:
-    """Have root own all of a tree. `evens_modes`: all may read, and execute what the owner may, as git means it."""
+    """Make root own a whole tree. With `evens_modes`, modes become 0644 or 0755 by the owner's execute bit,
+    as in git.
+    """
     for path, folders, files, parent in os.fwalk(folder):
         for name in (*folders, *files, *["."] * (path == str(folder))):
             found = os.lstat(name, dir_fd=parent)

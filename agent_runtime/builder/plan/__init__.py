@@ -1,1 +1,1 @@
-"""What a build is to do, what it is remembered by, and what of the cache is to go: pure decisions, without any I/O."""
+"""Build planning: stages and steps, cache keys, and cache eviction. Pure decisions, without any I/O."""

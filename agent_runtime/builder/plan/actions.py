@@ -1,4 +1,4 @@
-"""What RUN, COPY and ADD are to do, from how they are written; and what of them cannot be done here."""
+"""Translate RUN, COPY and ADD instructions into actions, and reject what this builder does not support."""
 
 import re
 from collections.abc import Callable, Iterator
@@ -21,7 +21,7 @@ _COMMIT = re.compile(r"[0-9a-f]{4,64}")
 
 @dataclass(frozen=True)
 class Scope:
-    """Where an instruction stands. `origin` finds what `from` names."""
+    """The context of an instruction. `origin` resolves what `from` names."""
 
     settings: Settings
     options: Options

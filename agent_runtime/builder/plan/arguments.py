@@ -1,4 +1,4 @@
-"""Build arguments: those that are always there, those before the first FROM, and those that a stage declares."""
+"""Build arguments: predefined ones, global ones before the first FROM, and those that a stage declares."""
 
 from collections.abc import Iterable, Mapping
 
@@ -37,7 +37,7 @@ def outer(dockerfile: Dockerfile, options: Options, budget: Budget) -> dict[str,
 def declare(
     instruction: Instruction, settings: Settings, declared: dict[str, str], outside: Mapping[str, str], options: Options
 ) -> str:
-    """Add what an ARG declares to a stage's variables, where ENV has no such name; return its line of history."""
+    """Add an ARG's variables to a stage, unless ENV defines the same name. Return its history line."""
     told = []
     for written, equals, default in (value.partition("=") for value in instruction.values):
         name = settings.expanded(written, instruction)
@@ -53,7 +53,7 @@ def declare(
 
 
 def proxies(options: Options) -> tuple[str, ...]:
-    """Return the variables that reach every RUN undeclared, each in both cases."""
+    """Return the proxy variables that every RUN gets without an ARG, in both lower and upper case."""
     given = {name: value for name, value in options.arguments.items() if name.lower() in _PROXIES}
     both = {spelled: value for name, value in given.items() for spelled in (name.lower(), name.upper())} | given
     return tuple(f"{name}={value}" for name, value in sorted(both.items()))

@@ -1,4 +1,4 @@
-"""What of the build cache is to go: when somebody prunes, and by itself, with BuildKit's bounds."""
+"""Build cache eviction policy, for explicit prunes and for automatic garbage collection with BuildKit's limits."""
 
 from collections.abc import Callable, Iterable, Sequence
 
@@ -12,7 +12,9 @@ _MOST_BYTES, _RESERVED_BYTES = 100 * 10**9, 10 * 10**9
 
 
 class Record(Struct, frozen=True):
-    """A step's layer or a directory. `parent` is the id of the layer below a step's. `is_shared`: an image has it."""
+    """A step's layer or a cache directory. `parent` is the id of the layer below a step's. `is_shared`: an image uses
+    it.
+    """
 
     id: str
     kind: str
@@ -30,7 +32,7 @@ class Record(Struct, frozen=True):
 
 
 def pruned(records: Sequence[Record], may_go: Callable[[Record], bool], keep_bytes: int = 0) -> list[Record]:
-    """Return the longest unused of those that may go, until only `keep_bytes` are left, with all that stand on them."""
+    """Select prunable records, least recently used first and with their descendants, until only `keep_bytes` remain."""
     above: dict[str, list[Record]] = {}
     for record in records:
         above.setdefault(record.parent, []).append(record)
@@ -50,7 +52,7 @@ def pruned(records: Sequence[Record], may_go: Callable[[Record], bool], keep_byt
 
 
 def collected(records: Sequence[Record], *, now: float, disk_bytes: int, free_bytes: int) -> list[Record]:
-    """Return what goes by itself."""
+    """Select the records that automatic garbage collection removes."""
     files = [record for record in records if record.kind != STEP]
     going = pruned(files, lambda each: now - each.used_at > _FILES_SECONDS, _FILES_BYTES)
     going += pruned(_without(records, going), lambda each: now - each.used_at > _ALL_SECONDS)

@@ -1,4 +1,4 @@
-"""The config of an image that was made here: its history, its times, and what a container passes on to it."""
+"""Config of a locally built image: its history, its timestamps, and the settings it inherits from a container."""
 
 from collections.abc import Mapping, Sequence
 from datetime import UTC, datetime
@@ -14,7 +14,7 @@ _REPLACED = ("User", "WorkingDir", "StopSignal", "Healthcheck", "Shell", "OnBuil
 
 
 class Made(Struct, frozen=True):
-    """An image so far: its layers by diff id, its history, and when the last of it was made ("" = never)."""
+    """An image under construction: its layers by diff id, its history, and the time of its last change ("" = never)."""
 
     stack: tuple[str, ...] = ()
     history: tuple[Mapping[str, Any], ...] = ()
@@ -26,7 +26,9 @@ def moment(seconds: float) -> str:
 
 
 def made_of(config: Mapping[str, Any]) -> Made:
-    """Return an image to go on from. Layers that its history does not tell of get an entry, or later ones would."""
+    """Return the state of a base image. Layers missing from its history get an entry, so that later entries stay
+    aligned.
+    """
     stack = tuple(config["rootfs"]["diff_ids"])
     history = [entry for entry in config["history"] if isinstance(entry, dict)]
     untold = len(stack) - sum(not entry.get("empty_layer") for entry in history)
@@ -34,8 +36,9 @@ def made_of(config: Mapping[str, Any]) -> Made:
 
 
 def after(made: Made, step: Step, stack: tuple[str, ...], at: float | None) -> Made:
-    """Return an image after a step. One without a time of its own has that of the last, so that a build that was all
-    cached makes the same image again."""
+    """Return the state after a step. A step without a time takes the previous one's, so that a fully cached build
+    reproduces the same image.
+    """
     if not step.history:
         return made
     created = moment(at) if at is not None else made.created or moment(0)
@@ -49,13 +52,13 @@ def image_config(document: Mapping[str, Any], made: Made) -> dict[str, Any]:
 
 
 def with_layer(made: Made, diff_id: str, at: float, **told: str) -> Made:
-    """Return an image with the layer of a commit or an import; `told` is for its history."""
+    """Return the state plus the layer of a commit or an import. `history` holds the fields of its history entry."""
     entry = {"created": moment(at)} | {name: text for name, text in told.items() if text}
     return Made((*made.stack, diff_id), (*made.history, entry), moment(at))
 
 
 def merged(below: Mapping[str, Any], above: Mapping[str, Any]) -> dict[str, Any]:
-    """Return one `config` object over another. An entrypoint, also an empty one, voids the command below it."""
+    """Merge one `config` object over another. An entrypoint, even an empty one, clears the inherited command."""
     config = dict(below) | {name: above[name] for name in _REPLACED if above.get(name)}
     for name in _MERGED:
         config[name] = {**(below.get(name) or {}), **(above.get(name) or {})}

@@ -1,4 +1,6 @@
-"""How git is told a login: by variables, for one server alone, so that it is in no file, command line or message."""
+"""Pass credentials to git in environment variables, scoped to one server, so they appear in no file, command line or
+message.
+"""
 
 from urllib.parse import unquote
 
@@ -20,7 +22,9 @@ def apart(remote: str) -> tuple[str, dict[str, str]]:
 
 
 def secrets_for(remote: str) -> list[str]:
-    """Return the ids of the secrets that may open a remote, the first that is there counting: BuildKit's."""
+    """Return the ids of the secrets that may authenticate to a remote. As in BuildKit, the first one
+    present is used.
+    """
     ends = (f".{_parts(remote)[2]}", "") if is_web_address(remote) else ()
     return [name + end for end in ends for name in (_HEADER, _TOKEN)]
 
@@ -31,7 +35,7 @@ def of_secret(remote: str, name: str, value: bytes) -> dict[str, str]:
     if name.startswith(_TOKEN):
         return _with_password(remote, "x-access-token", text, f"secret {name}")
     _check(text, f"secret {name}")
-    # git would send a header on to wherever it is led.
+    # git would forward the header to any redirect target.
     scope = f"http.{_server(remote)}"
     return _settings({f"{scope}.extraHeader": f"Authorization: {text}", f"{scope}.followRedirects": "false"})
 

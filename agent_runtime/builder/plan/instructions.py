@@ -1,4 +1,4 @@
-"""The steps of one stage: what each instruction does, what it is shown as, and what the image's history says of it."""
+"""Turn a stage's instructions into steps: each one's action, its progress label, and its entry in the image history."""
 
 from collections.abc import Iterable, Iterator, Mapping
 

@@ -1,7 +1,7 @@
-"""What a step is remembered by: all that it is told, the layers below it, and what its files contain.
+"""Cache keys of build steps, computed from the step's arguments, the layers below it and the contents of its files.
 
-Never how a stage is called or where it stands, times, logins, the values of secrets, what caches hold, proxies,
-the addresses of extra hosts, or limits.
+A key never depends on a stage's name or position, times, logins, the values of secrets, the contents of cache mounts,
+proxies, the addresses of extra hosts, or limits.
 """
 
 import hashlib
@@ -13,14 +13,14 @@ from msgspec.structs import replace
 from pyswarm.agent_runtime.builder.plan.steps import Action, Copy, Mounted, Run
 
 VERSION = 1
-"""To be raised whenever a step would make other files than before."""
+"""Increment this whenever a step would produce different files than before."""
 
 
 def key_of(action: Action, below: str, contents: Sequence[str], epoch: int | None) -> str:
     """`below` is a chain id; `contents` are digests of what the step reads, in its own order."""
     if isinstance(action, Copy):
         below = "" if action.is_linked else below
-        # What has come from an address is in `contents`; the address may have a login.
+        # Downloaded content is covered by `contents`, and the URL may contain a login.
         sources = tuple(replace(each, value="") if each.kind in ("web", "git") else each for each in action.sources)
         action = replace(action, origin="", sources=sources)
     elif isinstance(action, Run):

@@ -1,4 +1,4 @@
-"""What a build was asked for, checked, as the planner reads it."""
+"""Validate a build request and convert it to the planner's options."""
 
 from pyswarm.agent_runtime.builder.plan.steps import Options
 from pyswarm.proto.codec.dockerfile.addresses import IMAGE, is_web_address, repository_of, without_login

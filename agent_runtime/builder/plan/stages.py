@@ -1,7 +1,7 @@
-"""From a Dockerfile to a plan: the stages that the target needs, with their arguments, triggers and configs.
+"""Turn a Dockerfile into a plan: the stages that the target needs, with their arguments, triggers and configs.
 
-Variables and triggers come from base images, so planning takes turns with pulling: without the config of one that it
-needs, `plan` says which. Everything that can be refused is refused here, before any step runs.
+Variables and triggers come from base images, so planning alternates with pulling: `plan` returns the images whose
+configs it still needs. Everything that can be rejected is rejected here, before any step runs.
 """
 
 from collections.abc import Iterator, Mapping, Sequence
@@ -40,7 +40,7 @@ from pyswarm.proto.codec.units import whole_number
 from pyswarm.proto.errors import InvalidArgument
 
 LAYERS_MAX = 125
-"""Docker runs no image of more."""
+"""Docker does not run images with more layers."""
 IMAGES_MAX = 256
 """Different images that one build may use: all are pulled at the same time."""
 _DEPTH_MAX = 100
@@ -58,7 +58,7 @@ def plan(dockerfile: Dockerfile, options: Options, bases: Bases) -> Plan | Wante
     except BudgetExceeded:
         raise
     except InvalidDockerfile:
-        # What seems wrong may be right with the variables of an image that is not known yet.
+        # The error may go away once the variables of a base image that is not known yet are available.
         if not planner.wanted:
             raise
     if planner.wanted:
@@ -90,7 +90,7 @@ class _Planner:
         self._numbers = {stage.name: number for number, stage in enumerate(dockerfile.stages) if stage.name}
         self._contexts = {_familiar(name): name for name in options.contexts}
         self._images: dict[Wish | None, int] = {}
-        """The stages that are nothing but an image which `from` names."""
+        """Pseudo-stages for images that `from` names directly."""
         self._declared: dict[int, dict[str, str]] = {}
         self._layers: dict[int, int] = {}
         self._under_way: list[int] = []
@@ -116,7 +116,7 @@ class _Planner:
         written, options = self._file.stages[number], self._options
         start = written.start
         name, platform = self._base_of(start)
-        # A named context takes the place of a stage that is called so.
+        # A named context overrides the stage of the same name.
         is_replaced = written.name in self._contexts
         base, first = self._base(written.name if is_replaced else name, platform, number, start)
         document = self._document(base, platform)
@@ -158,7 +158,7 @@ class _Planner:
             return name, parse_platform(wanted, self._options.own) if wanted else self._options.platform
 
     def _base(self, name: str, platform: Platform, number: int, start: Instruction) -> tuple[Wish | int | None, Step]:
-        """Return what a stage stands on, and its first step."""
+        """Return a stage's base and its first step."""
         step = Step(start.written, start.place)
         if self._numbers.get(name.lower(), number) < number:
             return self.stage(self._numbers[name.lower()], start), step

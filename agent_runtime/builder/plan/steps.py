@@ -1,4 +1,4 @@
-"""A plan: stages and their steps, with all variables expanded."""
+"""Records of a build plan: stages and their steps, with all variables expanded."""
 
 from collections.abc import Collection, Mapping
 from typing import Any, Literal
@@ -13,8 +13,9 @@ Origin = int | str
 
 
 class Options(Struct, frozen=True, kw_only=True):
-    """What a build was asked for. `contexts` has each named one's address, "" for the caller's files. `secrets` and
-    `ssh` are None when the caller cannot tell. `hosts` are the names of extra ones."""
+    """Options of a build. `contexts` maps each named context to its address, or to "" for the client's files. `secrets`
+    and `ssh` are None when the client cannot list them. `hosts` are the names of the extra hosts.
+    """
 
     own: Platform
     platform: Platform
@@ -32,14 +33,14 @@ class Options(Struct, frozen=True, kw_only=True):
 
 
 class Wish(Struct, frozen=True):
-    """An image that a stage stands on."""
+    """Reference and platform of a stage's base image."""
 
     reference: str
     platform: Platform
 
 
 class Mounted(Struct, frozen=True):
-    """`origin`: what a bind mount shows, or a cache begins with."""
+    """`origin` is the source of a bind mount, or of a cache mount's initial contents."""
 
     mount: RunMount
     origin: Origin | None = None
@@ -102,8 +103,9 @@ def reads_of(action: Action | None) -> list[tuple[Origin, str]]:
 
 
 class Step(Struct, frozen=True):
-    """One instruction. Without an `action` it makes no layer, without `history` no entry in the image's, without a
-    `name` nothing that BuildKit would show."""
+    """One instruction. Without `action` it creates no layer, without `history` no history entry, and without `name` it
+    is one that BuildKit does not display.
+    """
 
     written: str
     place: Place
@@ -113,7 +115,7 @@ class Step(Struct, frozen=True):
 
 
 class Stage(Struct, frozen=True):
-    """`base` is an image, another stage, or nothing. `document` is its image's config but for layers and history."""
+    """`base` is an image, another stage, or None. `document` is the stage's image config without layers and history."""
 
     base: Wish | int | None
     steps: tuple[Step, ...]
@@ -122,8 +124,9 @@ class Stage(Struct, frozen=True):
 
 
 class Plan(Struct, frozen=True):
-    """`stages` by their numbers, each after those that it needs; the last is the target. `needed`: the patterns
-    read of each context. `epoch`: no time in the image is later."""
+    """`stages` are keyed by number, each after its dependencies; the last is the target. `needed` holds the patterns
+    read from each context. Times in the image are clamped to `epoch`.
+    """
 
     stages: Mapping[int, Stage]
     needed: Mapping[str, tuple[str, ...]]

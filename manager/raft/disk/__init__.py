@@ -1,1 +1,1 @@
-"""What a member keeps on its disk, and the thread that writes it: journal, snapshots, and how both are read back."""
+"""Raft persistence: the write-ahead log, snapshots, recovery from both, and the disk thread."""

@@ -1,1 +1,1 @@
-"""Our objects as Docker's JSON, and back (pure). Both the command line and the engine speak it."""
+"""Convert between pyswarm's objects and the JSON of the Docker Engine API (pure). Used by the CLI and the engine."""

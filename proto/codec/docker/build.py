@@ -1,4 +1,4 @@
-"""Builds in Docker's words: the lines of the classic builder and what a commit passes on."""
+"""Build progress in the format of Docker's classic builder, and the config that `commit` carries into an image."""
 
 import codecs
 from collections.abc import Iterator
@@ -15,7 +15,7 @@ def short(digest: str) -> str:
 
 
 class ClassicLines:
-    """For a build of one step at a time. `exit_code` is that of the RUN that has failed."""
+    """For a build that runs one step at a time. `exit_code` is that of the failed RUN."""
 
     def __init__(self) -> None:
         self._instruction = 0
@@ -52,7 +52,7 @@ class ClassicLines:
 
 
 def passed_on(own: local_pb2.OwnSpec) -> dict[str, Any]:
-    """Return what of a container of one's own goes into an image's config and only the worker knows."""
+    """Return the parts of an image's config that come from a standalone container's spec, which only the worker has."""
     spec, health = own.container_spec, own.container_spec.healthcheck
     ports = [*own.exposed_ports, *(f"{each.target_port}/{each.protocol or 'tcp'}" for each in own.ports)]
     times = {

@@ -1,6 +1,6 @@
-"""Docker's inspect of a container, from the runtime's record, the worker's, and the image's config (pure).
+"""Docker's container inspect JSON, built from the runtime's record, the worker's record and the image config (pure).
 
-A task's container has no spec of its own here: one is made of what the runtime was told.
+A task's container has no standalone spec, so one is reconstructed from its runtime config.
 """
 
 from collections.abc import Mapping, Sequence
@@ -28,13 +28,13 @@ _FLAT: Final = {
     "EndpointID": "", "Gateway": "", "GlobalIPv6Address": "", "GlobalIPv6PrefixLen": 0, "IPAddress": "",
     "IPPrefixLen": 0, "IPv6Gateway": "", "MacAddress": "",
 }  # fmt: skip
-"""What `NetworkSettings` repeats of the network `bridge`."""
+"""The fields of the network `bridge` that `NetworkSettings` repeats at its top level."""
 
 
 def inspect_json(
     seen: Seen, image: Mapping[str, Any], *, version: tuple[int, int] = (1, 44), exec_ids: Sequence[str] = ()
 ) -> Json:
-    """`image` is the member `config` of the image's config."""
+    """`image` is the field `config` of the image's config."""
     container, spec = seen.container, spec_of(seen)
     sent = Members(parse_json(spec.as_sent)) if spec.as_sent else None
     host = None if sent is None else sent.inner("HostConfig")
@@ -164,7 +164,7 @@ def _state(container: pb.Container, state: str) -> Json:
 
 
 def _config(seen: Seen, spec: OwnSpec, sent: Members | None, image: Mapping[str, Any]) -> Json:
-    """What was asked for, and the image's where nothing was."""
+    """The requested values, with the image's as defaults."""
     inner = spec.container_spec
     named = {text.partition("=")[0] for text in inner.env}
     inherited = [text for text in image.get("Env") or () if text.partition("=")[0] not in named]

@@ -1,11 +1,11 @@
-"""The networks of containers of one's own. The controller calls `own_networks.py`, people reach `service.py`.
+"""The networks of standalone containers. The controller calls `endpoints.py`; users call `service.py`.
 
-    catalogue.py, subnets.py    the networks of this node, and their subnets and addresses
-    wishes.py, ports.py         what a spec may ask for, and the ports that it gets
-    seating.py, cluster.py      which place a container gets on a network of this node, or of the cluster
-    starting.py                 what is chosen while it is a container's turn
-    standing.py                 the node's network with or without a cluster
-    shown.py                    what is told of links
+    catalogue.py, subnets.py    this node's local networks, and their subnets and addresses
+    validation.py, ports.py     validation of a spec's endpoints and ports, and port allocation
+    attachments.py, cluster.py  a container's attachment to a local network, or to a cluster network
+    starting.py                 what is allocated at a container's start, under the network lock
+    provider.py                 the node's network, with or without a cluster
+    describe.py                 links and ports as they are shown to clients
 
-The kernel's part is `worker/network/own`, which is imported when the first container needs it.
+The kernel side is `worker/network/standalone`, which is imported when the first container needs it.
 """

@@ -1,6 +1,6 @@
-"""The networks of this node: `bridge`, `host`, `none`, and a file for each that somebody has made.
+"""This node's local networks: `bridge`, `host`, `none`, and one file for each user-defined network.
 
-A network is in the kernel only while it has containers; that is not decided here.
+A network exists in the kernel only while it has containers; that is decided elsewhere.
 """
 
 import asyncio
@@ -38,7 +38,7 @@ _BUILT_IN = {
 
 
 class Catalogue:
-    """`bridge_subnet` is that of config.toml, if it names one. Its caller makes and removes one network at a time."""
+    """`bridge_subnet` is from config.toml, if set. The caller creates and removes one network at a time."""
 
     def __init__(self, directory: Path, bridge_subnet: str) -> None:
         self._directory = directory
@@ -62,7 +62,7 @@ class Catalogue:
         return self._by_id.get(text) or self._by_name.get(text.casefold())
 
     def find(self, text: str) -> Network | None:
-        """As `named`, or the one whose id begins so. Raises InvalidArgument when several do."""
+        """Like `named`, but also matches an id prefix. Raises InvalidArgument if several match."""
         if (network := self.named(text)) is not None:
             return network
         found = [network for id, network in self._by_id.items() if text and id.startswith(text)]

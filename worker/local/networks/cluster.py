@@ -1,7 +1,7 @@
-"""Ask the managers for containers' places on the cluster's attachable networks, and give them back.
+"""Request and release endpoints for standalone containers on the cluster's attachable networks.
 
-A place that no container of this node has is given back whenever the views show it: also after a boot, and when no
-manager was in reach as its container ended.
+An endpoint that no container of this node uses is released whenever the views show it. That covers a boot, and a
+container that exited while no manager was reachable.
 """
 
 import asyncio
@@ -25,7 +25,7 @@ log = get_logger(__name__)
 
 ASK_SECONDS = 15.0
 AVOID_SECONDS = 2.0
-"""How long the making of a network of this node waits to hear which subnets the cluster has."""
+"""How long the creation of a local network waits to learn the cluster's subnets."""
 TOLD_SECONDS = 20.0
 
 
@@ -35,12 +35,12 @@ class ClusterNetworks:
         self._network = network
         self._joining: Counter[str] = Counter()
         self._one_at_a_time = asyncio.Lock()
-        """Or a place that is asked for anew could be given back."""
+        """Without it, an endpoint that is being requested again could be released."""
         self._given_back: set[tuple[str, str]] = set()
-        """Container and network of the places that the views may still show, and are about to lose."""
+        """Container and network of released endpoints that the views may still show."""
 
     async def known(self) -> list[Network]:
-        """Return the networks that this node is shown; none while no manager answers."""
+        """Return the networks visible to this node; none while no manager responds."""
         try:
             return await self._listed([], AVOID_SECONDS)
         except SwarmError as error:
@@ -62,7 +62,7 @@ class ClusterNetworks:
 
     @contextmanager
     def joining(self, id: str) -> Iterator[None]:
-        """Give none of a container's places back meanwhile."""
+        """Release none of a container's endpoints within this context."""
         self._joining[id] += 1
         try:
             yield
@@ -77,7 +77,8 @@ class ClusterNetworks:
         try:
             async with asyncio.timeout(TOLD_SECONDS):
                 if (id, network) in self._given_back:
-                    # Else the place of its last life, which may have the same address, would pass for the new one.
+                    # Otherwise the endpoint of its last run, which may have the same address, would pass for the new
+                    # one.
                     await self._give_back(id, network, ASK_SECONDS)
                     await self._network.until_taken_back(network, id)
                 async with self._one_at_a_time:
@@ -86,23 +87,25 @@ class ClusterNetworks:
                 await self._network.until_told(network, made.address, id)
         except TimeoutError as error:
             raise Unavailable(
-                f"the managers have not told this node of network {network}",
-                remedy="`pyswarm info` tells whether it reaches them.",
+                f"this node has not received network {network} from the managers",
+                remedy="`pyswarm info` shows whether it reaches them.",
             ) from error
         return str(made.address)
 
     async def release(self, id: str, network_id: str) -> None:
-        """Give a place back unless its container has it. What fails is made up for by `release_left`."""
+        """Release an endpoint unless its container uses it. `release_unused` retries after a failure."""
         async with self._one_at_a_time:
             if self._is_wanted(id, network_id):
                 return
             try:
                 await self._give_back(id, network_id, AVOID_SECONDS)
             except SwarmError as error:
-                log.warning("a container's address is given back later", container=id, reason=error.message)
+                log.warning(
+                    "failed to release a container's address; retrying later", container=id, reason=error.message
+                )
 
     async def release_left(self) -> None:
-        """Give back the places that the views show on this node and that no container has."""
+        """Release this node's endpoints in the views that no container uses."""
         if not self._network.is_usable.is_set():
             return
         shown = self._network.attached_own()
@@ -129,4 +132,4 @@ class ClusterNetworks:
             async with asyncio.timeout(seconds):
                 return await self._pool.call(lambda channel: ask(NetworksStub(channel)))
         except TimeoutError as error:
-            raise Unavailable("no manager answers", remedy="`pyswarm info` tells whether one is reached.") from error
+            raise Unavailable("no manager answers", remedy="`pyswarm info` shows whether one is reachable.") from error

@@ -1,7 +1,7 @@
-"""What the controller of containers of one's own calls: check at create, join at each start, leave at each end.
+"""Network endpoints of standalone containers: check at create, join at each start, leave at each exit.
 
-Calls for one container come one after the other. Managers are asked outside of the turn at the node's network, so that
-no container waits for another's answer.
+Calls for one container are serialized. Managers are called outside the network lock, so that no container waits for
+another's response.
 """
 
 import asyncio
@@ -48,13 +48,13 @@ if TYPE_CHECKING:
 __all__ = ["OwnJoined", "OwnNetworks", "Tell"]
 
 Tell = Callable[[str, str, dict[str, str]], Awaitable[None]]
-"""Of an event's action, its network's id, and its attributes."""
+"""Called with an event's action, its network's id, and its attributes."""
 
 RELEASE_SECONDS = 2.0
 
 
 class OwnNetworks:
-    """One for a worker's life. With `is_in_cluster`, containers wait for `take_up` and the agent's start."""
+    """One per worker process. With `is_in_cluster`, containers wait for `enter_cluster` and the agent's start."""
 
     def __init__(self, paths: NodePaths, settings: NodeSettings, *, tell: Tell, is_in_cluster: bool) -> None:
         self.catalogue = Catalogue(paths.local_networks, settings.subnet)
@@ -63,16 +63,16 @@ class OwnNetworks:
         self._tell = tell
         self._ports = PortGiver()
         self._links: dict[str, tuple[Presence, OwnSpec, tuple[OwnLink, ...]]] = {}
-        """Of those that have joined, with what they follow from: each list of containers asks for all."""
+        """Cache of the links of joined containers, with their inputs: every container list needs them all."""
 
     async def run(self) -> None:
-        """Keep the network and give back what nobody has, until cancelled."""
+        """Maintain the network and release unused endpoints, until cancelled."""
         async with asyncio.TaskGroup() as group:
             group.create_task(self.standing.run(), name="own-network")
             await keep_looking(self._release_left, seconds=RELEASE_SECONDS, at="containers' places in the cluster")
 
     async def keep_only(self, running: Collection[str]) -> None:
-        """Take away what the last worker gave to containers that do not run any more."""
+        """Release what the last worker allocated to containers that no longer run."""
         if self.standing.has_remains:
             async with self.standing.turn() as network:
                 ended = [id for id in network.own.present if id not in running]
@@ -80,7 +80,7 @@ class OwnNetworks:
                 await self.leave(id)
 
     async def take_up(self, data_path: DataPath, pool: ManagerPool) -> "Networks":
-        """Return the network for the agent of a cluster, which starts and keeps it and does not close it."""
+        """Return the network for a cluster's agent, which starts and runs it but does not close it."""
         network = await self.standing.take_up(data_path)
         self.cluster = ClusterNetworks(pool, network)
         return network
@@ -96,14 +96,14 @@ class OwnNetworks:
     # -- containers
 
     async def check(self, spec: OwnSpec) -> OwnSpec:
-        """Return a new container's spec with endpoints and ports in their usual form. Raises for what cannot be."""
+        """Return a new container's spec with normalized endpoints and ports. Raises if they are invalid."""
         endpoints, names = wishes.endpoints_of(spec), []
         for endpoint in endpoints:
             try:
                 is_shared = endpoint.network.startswith(OF_CONTAINER)
                 names.append(endpoint.network if is_shared else (await self._wanted(endpoint)).network.spec.name)
             except NotFound as error:
-                # Whatever a create does not find, `docker run` takes for the image, and pulls that.
+                # `docker run` takes any NotFound from a create to mean the image, and pulls it.
                 raise InvalidArgument(error.message, remedy=error.remedy) from error
             wishes.check_on_built_in(endpoint, names[-1])
         wishes.check_together(names)
@@ -140,7 +140,7 @@ class OwnNetworks:
             await self._left(id, network_id, name)
 
     async def rename(self, id: str, spec: OwnSpec) -> None:
-        """Have a container that runs be known by the name of `spec`, and no longer by its old one."""
+        """Give a running container the DNS name in `spec` instead of its old one."""
         if (presence := self._presence(id)) is None:
             return
         for seat in presence.seats:
@@ -184,11 +184,11 @@ class OwnNetworks:
         return replace(spec, endpoints=spec.endpoints[:number] + spec.endpoints[number + 1 :])
 
     async def way_to(self, id: str) -> tuple[str, socket.socket]:
-        """Return the address at which a container's program is asked how it is, and a TCP socket that reaches it."""
+        """Return the address for a container's health probes, and a TCP socket that reaches it."""
         async with self.standing.turn() as network:
             return await way_into(shared(id, joinable(network)), network)
 
-    # -- what is told
+    # -- queries
 
     def links_of(self, id: str, spec: OwnSpec) -> tuple[OwnLink, ...]:
         """Return a link for each endpoint; none for one that shares another's namespace."""
@@ -202,7 +202,7 @@ class OwnNetworks:
         return links
 
     def sources_of(self, id: str, spec: OwnSpec) -> tuple[object, ...]:
-        """Return what `links_of` and `ports_of` are made of besides the spec: far less work than they are."""
+        """Return the inputs of `links_of` and `ports_of` besides the spec, as a cheap cache key."""
         network, named = self.standing.now, [self.catalogue.named(each.network) for each in spec.endpoints]
         if network is None or (presence := network.own.present.get(id)) is None:
             return (named,)
@@ -217,7 +217,7 @@ class OwnNetworks:
         return shown.tasks_of(network) if network is not None and network.is_usable.is_set() else []
 
     def used_ids(self) -> set[str]:
-        """Return the ids of the networks that containers of one's own run on."""
+        """Return the ids of the networks that standalone containers run on."""
         present = self.standing.now.own.present.values() if self.standing.now is not None else ()
         return {id for presence in present for id, _ in shown.networks_of(presence)}
 

@@ -1,4 +1,4 @@
-"""Judge the ports that a container is to publish, and choose those of the node at its start (pure)."""
+"""Validate a container's published ports, and allocate host ports at its start (pure)."""
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from ipaddress import ip_address
@@ -12,14 +12,14 @@ from pyswarm.proto.model.own_containers import OwnSpec, PortBinding
 PROTOCOLS = ("tcp", "udp", "sctp")
 ANY, ANY6 = "0.0.0.0", "::"
 FREE_PORTS = range(32768, 61000)
-"""Where Docker takes free ones from, too: Linux's usual `ip_local_port_range`. Those of services lie below."""
+"""Linux's default `ip_local_port_range`, which Docker also allocates from. Ports of services lie below."""
 
 Probe = Callable[[str, str, int], str]
-"""Of protocol, address and port: why the machine cannot have it, or ""."""
+"""Takes protocol, address and port; returns why the host cannot bind it, or ""."""
 
 
 def checked(port: PortBinding) -> PortBinding:
-    """Return a binding in its usual form. Raises InvalidArgument."""
+    """Return a normalized binding. Raises InvalidArgument."""
     last = port.host_port_last or port.host_port
     if port.protocol not in ("", *PROTOCOLS) or not (0 < port.target_port <= 0xFFFF >= last >= port.host_port >= 0):
         raise InvalidArgument(
@@ -55,7 +55,7 @@ def exposed_in(text: str) -> Iterator[tuple[str, int]]:
 class Chooser:
     """For one container. `taken` are (protocol, address, port) of containers, tasks and the mesh.
 
-    Free ports are given in turn from `next_free` on, so that a client of one container does not meet the next.
+    Free ports are allocated round-robin from `next_free`, so that a client of one container does not reach the next.
     """
 
     def __init__(self, taken: Iterable[tuple[str, str, int]], probe: Probe, *, next_free: int) -> None:
@@ -72,7 +72,7 @@ class Chooser:
         """
         chosen = []
         for_ipv4 = {(port.protocol, port.target_port) for port in ports if ":" not in port.host_address}
-        # Those that were named first: one that is chosen must not take theirs.
+        # Explicit ports first, so that an allocated one does not take their number.
         for port in sorted(ports, key=lambda port: not port.host_port or port.host_port_last > port.host_port):
             address = port.host_address or usual_address
             if address == ANY6 and not has_ipv6 and (port.protocol, port.target_port) in for_ipv4:

@@ -1,7 +1,7 @@
-"""Decide how a container of one's own is on its networks: seats, the link to the machine, names in /etc/hosts (pure).
+"""Plan a standalone container's network attachments, its link to the host, and its names in /etc/hosts (pure).
 
-Links are numbered in the order of its endpoints. That to the machine is `bridge`'s, or else the last; a container has
-it also on internal networks, where it only answers there. On no network it has no link at all.
+Links are numbered in the order of its endpoints. The link to the host is that of `bridge`, or else the last. A
+container has it on internal networks too, where it only replies through it. Without a network it has no link.
 """
 
 from collections.abc import Iterable, Iterator, Sequence
@@ -19,7 +19,7 @@ from pyswarm.worker.network.wiring import link_name
 
 
 class Wanted(NamedTuple):
-    """An endpoint with its network. `address` is the one that managers gave, or else is chosen last."""
+    """An endpoint with its network. `address` comes from the managers, or else is allocated last."""
 
     endpoint: OwnEndpoint
     network: Network
@@ -99,7 +99,7 @@ def running(text: str, present: Iterable[Presence]) -> Presence | None:
 
 
 def linked_by(endpoint: OwnEndpoint, present: Iterable[Presence]) -> Iterator[Linked]:
-    """Yield whom the links of an endpoint on `bridge` lead to. Raises NotFound, FailedPrecondition."""
+    """Yield the targets of the `--link`s of an endpoint on `bridge`. Raises NotFound, FailedPrecondition."""
     links = links_of(endpoint)
     known = {key: each for each in (present if links else ()) for key in (each.name, each.id)}
     for alias, name in links:
@@ -121,7 +121,7 @@ def place_in(links: Sequence[OwnLink], network_id: str, name: str) -> int | None
 
 
 def check_connectable(spec: OwnSpec, links: Sequence[OwnLink], wanted: Wanted, presence: Presence | None) -> None:
-    """Raise unless a container can have one more endpoint. It has a `presence` while it runs."""
+    """Raise unless a container can have one more endpoint. It has a `sandbox` while it runs."""
     name = wanted.network.spec.name
     if place_in(links, wanted.network.id, name) is not None:
         raise AlreadyExists(

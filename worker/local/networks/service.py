@@ -1,4 +1,4 @@
-"""The service `LocalNetworks`: decode, call `OwnNetworks` and its catalogue, encode."""
+"""The `LocalNetworks` gRPC servicer: decode, call `StandaloneNetworks` and its catalogue, encode."""
 
 import asyncio
 import os
@@ -19,7 +19,7 @@ from pyswarm.worker.local.networks.own_networks import OwnNetworks
 from pyswarm.worker.local.networks.starting import no_network
 
 Change = Callable[[str, Callable[[str, OwnSpec], Awaitable[OwnSpec]]], Awaitable[str]]
-"""Finds a container, stores what the function makes of its id and spec in its turn, and returns its id."""
+"""Finds a container, stores the spec that the function returns for it under its lock, and returns its id."""
 
 
 class LocalNetworksServicer(local_pb2_grpc.LocalNetworksServicer):

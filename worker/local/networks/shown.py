@@ -1,4 +1,4 @@
-"""What is told of where containers and tasks are on their networks (pure)."""
+"""Describe the network links and ports of containers and tasks for clients (pure)."""
 
 from typing import TYPE_CHECKING
 
@@ -56,7 +56,7 @@ def tasks_of(network: "Networks") -> list[OwnContainer]:
 
 
 def link_of(id: str, endpoint: OwnEndpoint, known: Network | None, network: "Networks | None") -> OwnLink:
-    """Return a container's place on an endpoint's network, which is `known` if it is one of this node."""
+    """Return a container's link on an endpoint's network, which is `known` if it is a local network."""
     text, aliases = endpoint.network, endpoint.aliases
     if network is not None and (presence := network.own.present.get(id)) is not None:
         if text == BRIDGE and network.is_usable.is_set():

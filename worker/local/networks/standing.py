@@ -1,6 +1,6 @@
-"""The node's `Networks`, with a cluster or without: which there is, and whose turn it is to use it.
+"""Provide the node's `Networks`, with or without a cluster, to one caller at a time.
 
-In a cluster the agent starts and keeps it. Without one it is made when a container needs it, and kept by `run`.
+In a cluster the agent starts and runs it. Otherwise it is created when a container needs it, and maintained by `run`.
 """
 
 import asyncio
@@ -28,23 +28,23 @@ class Standing:
         self.now: Networks | None = None
         self._changing = asyncio.Lock()
         self._is_usable = asyncio.Event()
-        """Of whichever network there is: the one that somebody waits for may be given up."""
+        """Shared by successive networks, because the one that a caller waits for may be replaced."""
         self._waiting = 0
         self._keeping: asyncio.Task[None] | None = None
         self._to_keep: asyncio.Queue[Networks] = asyncio.Queue(maxsize=1)
 
     @property
     def has_remains(self) -> bool:
-        """Whether files say that containers have something of the network."""
+        """Whether there are files of containers that hold network resources."""
         return any(self._paths.own_networks.glob("*.json"))
 
     @property
     def is_settled(self) -> bool:
-        """Whether `now` knows all containers that have something, or none has."""
+        """Whether `current` knows all containers that hold network resources, or there are none."""
         return self.now is not None or not self.has_remains
 
     async def run(self) -> None:
-        """Keep the network of a node without a cluster, until cancelled."""
+        """Maintain the network of a node without a cluster, until cancelled."""
         async with asyncio.TaskGroup() as group:
             while True:
                 network = await self._to_keep.get()

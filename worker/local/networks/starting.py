@@ -1,4 +1,6 @@
-"""Choose what a container gets while it is its turn at the node's network: addresses, ports, another's namespace."""
+"""Allocate what a starting container gets under the network lock: addresses, ports, or another container's
+namespace.
+"""
 
 import asyncio
 import socket
@@ -71,7 +73,7 @@ def with_address(wanted: Wanted, network: "Networks", catalogue: Catalogue) -> W
 
 
 def no_network(text: str, *, is_in_cluster: bool = False) -> NotFound:
-    """Managers do not tell a node whether a network is there that it may not join."""
+    """Managers do not reveal to a node whether a network exists that it may not join."""
     doubt = ", or it is not manually attachable" if is_in_cluster else ""
     return NotFound(f"network {text} not found{doubt}", remedy="`pyswarm network ls` lists those that there are.")
 

@@ -1,4 +1,4 @@
-"""Choose the subnets of a network of this node, and addresses in them (pure)."""
+"""IPAM for local networks: allocate subnets, and addresses in them (pure)."""
 
 from collections.abc import Collection, Container, Iterator, Mapping
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network

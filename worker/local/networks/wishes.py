@@ -1,4 +1,4 @@
-"""Judge what a container's spec asks of networks, as far as that needs none of them (pure)."""
+"""Validate and normalize the endpoints in a container's spec, without looking up their networks (pure)."""
 
 import re
 from collections.abc import Sequence
@@ -24,7 +24,7 @@ def is_alone(network: str) -> bool:
 
 
 def endpoints_of(spec: OwnSpec) -> tuple[OwnEndpoint, ...]:
-    """Return the endpoints of a new container, in their usual form. Raises InvalidArgument."""
+    """Return the normalized endpoints of a new container. Raises InvalidArgument."""
     endpoints = tuple(map(checked, spec.endpoints or (OwnEndpoint(),)))
     if len(endpoints) > NETWORKS_MAX:
         raise InvalidArgument(f"the container is on {len(endpoints)} networks", remedy=f"Name {NETWORKS_MAX} at most.")
@@ -48,7 +48,7 @@ def check_together(names: Sequence[str]) -> None:
 
 
 def checked(endpoint: OwnEndpoint) -> OwnEndpoint:
-    """Return an endpoint in its usual form. Raises InvalidArgument."""
+    """Return a normalized endpoint. Raises InvalidArgument."""
     if endpoint.network == OF_CONTAINER:
         raise InvalidArgument(
             "invalid container format container:<name|id>", remedy="Name a container behind the colon."
@@ -71,7 +71,7 @@ def checked(endpoint: OwnEndpoint) -> OwnEndpoint:
 
 
 def check_on_built_in(endpoint: OwnEndpoint, name: str) -> None:
-    """Raise InvalidArgument for what only a network that somebody has made can give."""
+    """Raise InvalidArgument for options that only a user-defined network supports."""
     if name not in BUILT_IN and not is_alone(name):
         return
     remedy = "Make one: `pyswarm network create NAME`."
