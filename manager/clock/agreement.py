@@ -30,16 +30,15 @@ class Readings(Struct, frozen=True, kw_only=True):
 
 
 class Agreement(Struct, frozen=True):
-    """`switch_to` is the manager's new cluster time. `reference` is what clocks are compared with; it is None while a
-    majority shows a new time that has not settled yet.
-    """
+    """`switch_to` is the manager's new cluster time. `reference` is what clocks are compared with: None while a
+    majority shows a new time that has not settled yet."""
 
     reference: float | None
     switch_to: float | None = None
 
 
-class TimeKeeper:
-    """Decides one manager's cluster time, and holds the state between decisions. `now` is monotonic time."""
+class TimeSelector:
+    """One manager's memory between decisions. `now` is monotonic time."""
 
     def __init__(self, *, now: float) -> None:
         self.is_established = False

@@ -9,7 +9,7 @@ import math
 from collections.abc import Callable
 from typing import Final, Protocol
 
-from pyswarm.manager.clock.agreement import PeerClock, Readings, TimeKeeper, agree
+from pyswarm.manager.clock.agreement import PeerClock, Readings, TimeSelector, agree
 from pyswarm.manager.clock.cluster_clock import ClusterClock
 from pyswarm.manager.dispatcher.clock_skew import CLOCK_REMEDY, DISRUPTIVE_SECONDS, describe_skew
 from pyswarm.manager.dispatcher.serving.clock_watch import ClockWatch
@@ -57,7 +57,7 @@ class ClockMonitor:
         self._clock = clock
         self._node_id = node_id
         self._agents = agents
-        self._keeper = TimeKeeper(now=clock.monotonic())
+        self._selector = TimeSelector(now=clock.monotonic())
         self._peers: dict[Member, tuple[PeerClock, float]] = {}
         """The last sample of each manager, and when it came."""
         self._reference: float | None = clock.offset
@@ -71,7 +71,9 @@ class ClockMonitor:
             readings = self._decide(has_quorum=len(group.reachable()) >= majority(len(group.members())))
             if (agents := self._agents()) is not None:
                 managers = {member.node_id: clock.system for member, (clock, _) in self._peers.items()}
-                agents.judge(self._reference, managers | {self._node_id: readings.system}, own_offset=readings.system)
+                agents.evaluate(
+                    self._reference, managers | {self._node_id: readings.system}, own_offset=readings.system
+                )
             if self._reference is not None:
                 await self._avoid_leading_if_wrong(group, readings.system - self._reference)
 
@@ -84,7 +86,7 @@ class ClockMonitor:
             )
 
     def sample(self) -> ClockSample:
-        return ClockSample(self._clock.system.now(), self._clock.now() if self._keeper.is_established else None)
+        return ClockSample(self._clock.system.now(), self._clock.now() if self._selector.is_established else None)
 
     def received(self, member: Member, sample: ClockSample) -> None:
         if not math.isfinite(sample.system_time + (sample.cluster_time or 0.0)):
@@ -92,7 +94,7 @@ class ClockMonitor:
         now = self._clock.monotonic()
         cluster = None if sample.cluster_time is None else sample.cluster_time - now
         self._peers[member] = (PeerClock(sample.system_time - now, cluster), now)
-        if not self._keeper.is_established:
+        if not self._selector.is_established:
             # The first sample comes with a stream's greeting, so the time is right before any vote can arrive.
             self._decide(has_quorum=False)
 
@@ -111,7 +113,7 @@ class ClockMonitor:
             workers=[offset for node_id, offset in offsets.items() if node_id not in managers],
             has_quorum=has_quorum,
         )
-        agreement = self._keeper.decide(readings, now=now)
+        agreement = self._selector.decide(readings, now=now)
         self._reference = agreement.reference
         if agreement.switch_to is not None:
             log.warning(

@@ -47,7 +47,7 @@ class SessionClaim(Struct, frozen=True):
 
 @dataclass(eq=False)
 class SessionHolder:
-    """The machine that had a node's session last. `is_gone`: it has announced its shutdown or timed out."""
+    """The machine that had a node's session last. `is_gone`: it has left or timed out."""
 
     machine: Machine
     session_id: str = ""
@@ -63,7 +63,7 @@ def machine_of(description: NodeDescription, source: str = "") -> Machine:
     return Machine(description.instance_id, description.hostname, address, source)
 
 
-def judge_claim(
+def decide_claim(
     claim: SessionClaim, holder: SessionHolder, *, has_answered: bool, is_overdue: bool, down_seconds: float
 ) -> Verdict:
     """Decide on a claim.

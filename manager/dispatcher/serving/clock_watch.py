@@ -55,7 +55,7 @@ class ClockWatch:
         self._certificates.pop(node_id, None)
         self._excused_until.pop(node_id, None)
 
-    def judge(self, reference: float | None, managers: Mapping[str, float], *, own_offset: float) -> None:
+    def evaluate(self, reference: float | None, managers: Mapping[str, float], *, own_offset: float) -> None:
         """Update the conditions, unless `reference` is None. `managers`: the offsets of those that Raft hears."""
         now = self._clock.monotonic()
         self._managers, self._own_skew = managers, now + own_offset - self._clock.now()

@@ -16,8 +16,8 @@ from pyswarm.manager.dispatcher.duplicates import (
     SessionClaim,
     SessionHolder,
     Verdict,
+    decide_claim,
     has_answered_since,
-    judge_claim,
     machine_of,
 )
 from pyswarm.manager.dispatcher.serving.node_writer import NodeWriter
@@ -92,7 +92,7 @@ class IdentityGuard:
             NotFound: the node is not part of the cluster.
             Unavailable: the same machine has asked again.
         """
-        verdict = self._judge(node_id, claim)
+        verdict = self._decide(node_id, claim)
         if verdict is Verdict.WAIT:
             on_wait()
             verdict = await self._wait_for_verdict(node_id, claim, timeout_seconds)
@@ -118,7 +118,7 @@ class IdentityGuard:
                 if holder is not watched:
                     watched, counters = holder, (holder.heartbeats, holder.reports)
                 has_answered = has_answered_since(holder, *counters)
-                verdict = self._judge(node_id, claim, has_answered=has_answered, is_overdue=is_overdue)
+                verdict = self._decide(node_id, claim, has_answered=has_answered, is_overdue=is_overdue)
                 if verdict is not Verdict.WAIT:
                     return verdict
                 woken.clear()
@@ -133,12 +133,12 @@ class IdentityGuard:
                 if not waiting:
                     del self._waiting[node_id]
 
-    def _judge(
+    def _decide(
         self, node_id: str, claim: SessionClaim, *, has_answered: bool = False, is_overdue: bool = False
     ) -> Verdict:
         node = self._node(node_id)
         down_seconds = self._clock.now() - node.status.changed_at if is_lost(node) else 0.0
-        return judge_claim(
+        return decide_claim(
             claim, self._holder(node), has_answered=has_answered, is_overdue=is_overdue, down_seconds=down_seconds
         )
 
@@ -157,7 +157,7 @@ class IdentityGuard:
     # -- what happens to holders
 
     def wake(self, node_id: str) -> None:
-        """Re-evaluate the claims that wait for a node, because its holder has changed."""
+        """Have the claims that wait for a node decided again: its holder has changed."""
         if node_id in self._waiting:
             for woken in self._waiting[node_id].values():
                 woken.set()
@@ -168,7 +168,7 @@ class IdentityGuard:
             holder.is_restarting = True
 
     def release(self, node_id: str) -> bool:
-        """The holder has shut down or timed out. Return whether another machine waits to take its place."""
+        """The holder has left or timed out. Return whether another machine waits to take its place."""
         if (node := self._store.view.node(node_id)) is not None:
             self._holder(node).is_gone = True
         self.wake(node_id)
