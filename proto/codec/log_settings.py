@@ -165,7 +165,7 @@ def _size(text: str) -> int:
         return 0
     size = parse_bytes(text)
     if size <= 0:
-        raise InvalidArgument(f'"{text}" leaves room for nothing', remedy="Write a size such as 10m.")
+        raise InvalidArgument(f'"{text}" is not a positive size', remedy="Write a size such as 10m.")
     return size
 
 

@@ -1,4 +1,4 @@
-"""Docker's list of containers: which are in it, and what it says of each (pure)."""
+"""Docker's container list: apply its filters and build its rows (pure)."""
 
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import Any, Final
@@ -35,7 +35,7 @@ _NO_IMAGE: Final = pb.Image()
 
 
 def chosen(containers: Sequence[Seen], images: Images, filters: Filters, *, every: bool) -> list[Seen]:
-    """Return those that the filters let pass; unless `every` is wanted, or a status, only those that run.
+    """Return the containers that match the filters: only running ones, unless `include_all` or a status is given.
 
     Raises InvalidArgument, and NotFound for a container that `before` or `since` names.
     """
@@ -61,7 +61,7 @@ def list_json(
         reference = container.config.image
         key = (reference, container.image_id)
         if key not in is_named:
-            # A name that has gone to another image would mislead. A digest cannot.
+            # A tag that has moved to another image would mislead; a digest cannot move.
             is_named[key] = "@" in reference or bool(image_meant_by(reference, [image]).id)
         row = _row(seen, image.details, reference if is_named[key] else container.image_id, now, version)
         if written is not None:
@@ -235,4 +235,4 @@ _TESTS: Final[Mapping[str, Callable[[Filters, Sequence[Seen], Images], _Test]]] 
     "name": _name,
     "label": lambda filters, _, images: lambda each: filters.labels(labels_of(each, images)),
 }
-"""What makes the test for each filter. `isolation` has one value on Linux, and lets all pass."""
+"""The predicate factory for each filter. `isolation` has only one value on Linux, so it matches everything."""

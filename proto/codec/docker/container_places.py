@@ -1,4 +1,4 @@
-"""Where a container is and what it has mounted, as both inspect and lists tell it (pure)."""
+"""A container's networks, ports and mounts in Docker's JSON, shared by inspect and list (pure)."""
 
 from collections.abc import Iterable
 from typing import Any, Final
@@ -61,7 +61,7 @@ def exposed(seen: Seen, of_image: Iterable[str]) -> list[str]:
 
 
 def open_ports(seen: Seen, of_image: Iterable[str]) -> dict[str, list[tuple[str, int]]]:
-    """Return (address, port) on the node for each port of a container that runs. It has none in another's network."""
+    """Return the host (address, port) pairs for each port of a running container; none in another's network."""
     if not any(link.address or link.address6 for link in seen.own.links) and not seen.own.ports:
         return {}
     found: dict[str, list[tuple[str, int]]] = {key: [] for key in exposed(seen, of_image)}

@@ -1,6 +1,6 @@
-"""Docker's list of containers as bytes, for those who ask every second (pure).
+"""Cache the encoded rows of Docker's container list, for clients that poll every second (pure).
 
-To make a row costs ten times as much as to see that its records are what they were, so the last rows are kept.
+Building a row costs ten times as much as checking that its records are unchanged.
 """
 
 from collections.abc import Iterable, Sequence

@@ -1,6 +1,6 @@
-"""A container as Docker's API knows it: the runtime's record and the worker's, its id, name and state (pure).
+"""A container as the Docker API sees it: the runtime's and the worker's records, with its id, name and state (pure).
 
-Both records stay messages: a list reads a few members of hundreds of them.
+Both records stay protobuf messages, because a list reads only a few fields of hundreds of them.
 """
 
 from collections.abc import Iterable
@@ -21,7 +21,7 @@ _NO_RECORD: Final = local_pb2.OwnContainer()
 
 
 class Seen(NamedTuple):
-    """`own` is the worker's record: of a task's container it has networks and ports alone."""
+    """`standalone` is the worker's record. For a task's container it has only networks and ports."""
 
     container: pb.Container
     own: local_pb2.OwnContainer = _NO_RECORD
@@ -68,7 +68,7 @@ def name_of(container: pb.Container) -> str:
 
 
 def joined(containers: Iterable[pb.Container], records: local_pb2.ListOwnContainersResponse) -> list[Seen]:
-    """Return a node's containers, the newest first, without the steps of builds and those that are half made."""
+    """Return a node's containers, newest first, without build steps and partly created containers."""
     by_id = {each.id: each for each in (*records.containers, *records.tasks)}
     seen = [
         Seen(each, by_id.get(each.id, _NO_RECORD))

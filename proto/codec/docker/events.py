@@ -1,4 +1,4 @@
-"""A node's events and the cluster's as Docker's API tells them, and which of all events a client's filters let pass."""
+"""Convert node and cluster events to Docker's event JSON, and apply a client's event filters (pure)."""
 
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any, Final
@@ -52,7 +52,7 @@ def _told(kind: str, action: str, actor: str, attributes: dict[str, str], *, sco
 
 
 def passes(event: Mapping[str, Any], filters: Filters) -> bool:
-    """`event=exec_start` and `event=health_status` stand for all that go on behind a colon."""
+    """`event=exec_start` and `event=health_status` also match actions that continue after a colon."""
     actor, attributes = event["Actor"]["ID"], event["Actor"]["Attributes"] or {}
     image = attributes.get("name" if event["Type"] == "image" else "image", "")
     return (

@@ -1,4 +1,4 @@
-"""Why a container did not start, in the words by which Docker's clients choose their exit status (pure)."""
+"""Reword container start errors as Docker's, from which its clients derive their exit status (pure)."""
 
 from typing import Final
 
@@ -19,7 +19,7 @@ _DOCKERS_WORDS: Final = {
 
 
 def failed_start(cause: str) -> tuple[str, int]:
-    """Return the runtime's `cause` as Docker says it, and the status that `docker run` ends with for it."""
+    """Return the runtime's `cause` in Docker's wording, and the exit status of `docker run` for it."""
     for ours, theirs in _DOCKERS_WORDS.items():
         cause = cause.replace(ours, theirs)
     return cause, next((status for words, status in _STATUS_BY_WORDS.items() if words in cause), NOT_RUN)

@@ -1,4 +1,4 @@
-"""What Docker's API says of a file in a container, with the mode bits of Go's `io/fs.FileMode`."""
+"""Docker's stat JSON for a file in a container, with the mode bits of Go's `io/fs.FileMode`."""
 
 import posixpath
 import stat

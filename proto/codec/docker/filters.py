@@ -1,5 +1,7 @@
-"""The `filters` of a query, and `--filter` of the command line. Values of one key are alternatives, but all labels
-must match; a key that is not given lets everything pass."""
+"""The `filters` of an API query, and `--filter` of the CLI.
+
+The values of one key are alternatives, but all labels must match. A key that is not given matches everything.
+"""
 
 import re
 from collections.abc import Collection, Mapping
@@ -41,7 +43,7 @@ class Filters:
         return key not in self.given or any(value in each for value in self.given[key] for each in candidates)
 
     def pattern(self, key: str, *candidates: str) -> bool:
-        """As `part`, with values as regular expressions. One that is none matches itself alone, as in Docker."""
+        """Like `part`, with values as regular expressions. An invalid one matches only itself, as in Docker."""
         return self.exact(key, *candidates) or any(_found(v, each) for v in self.given[key] for each in candidates)
 
     def labels(self, labels: Mapping[str, str], key: str = "label") -> bool:
@@ -52,14 +54,14 @@ class Filters:
         return all(_has(labels, each) for each in self.values(key))
 
     def flag(self, key: str) -> bool | None:
-        """Return what a filter such as `dangling` says; None when it is not given."""
+        """Return the value of a boolean filter such as `dangling`, or None if it is not given."""
         said = {_TRUTH.get(value.lower()) for value in self.values(key)}
         if None in said or len(said) > 1:
             raise InvalidArgument(f"Invalid filter '{key}={','.join(self.given[key])}'", remedy="Write true or false.")
         return said.pop() if said else None
 
     def until(self, now: float, *, key: str = "until") -> float:
-        """Return the moment before which objects match; infinity when the filter is not given."""
+        """Return the timestamp before which objects match, or infinity if the filter is not given."""
         if len(self.values(key)) > 1:
             raise InvalidArgument(f"more than one {key} filter specified", remedy="Give one.")
         return parse_time_or_age(self.values(key)[0], now=now) if key in self else float("inf")
@@ -90,7 +92,7 @@ def _has(labels: Mapping[str, str], wanted: str) -> bool:
 
 
 def _found(pattern: str, text: str) -> bool:
-    # Python tries every way in which a pattern may match, and all other clients would wait for that.
+    # Python's regex engine backtracks, and a slow pattern would block all other clients.
     repeats, choices = sum(map(pattern.count, "*+{")), sum(map(pattern.count, "?("))
     if repeats > _REPEATS_MAX or choices > _CHOICES_MAX or _GROUP_REPEATED.search(pattern):
         raise InvalidArgument(

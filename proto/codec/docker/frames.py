@@ -1,4 +1,4 @@
-"""Output as Docker's API sends it where there is no terminal: each piece behind a head with its stream and length."""
+"""Docker's multiplexed stream format (stdcopy), used without a TTY: each chunk has a header with stream and length."""
 
 import struct
 from collections.abc import Collection
@@ -31,10 +31,10 @@ def log_bytes(
     details: bool = False,
     by_lines: bool = True,
 ) -> bytes:
-    """Return the pieces of a log that are of these streams.
+    """Encode the chunks of a log record that belong to these streams.
 
-    `by_lines`, each line has a frame of its own: Portainer cuts eight bytes off every line, and collectors take a frame
-    for a line.
+    With `by_lines`, each line gets its own frame: Portainer cuts eight bytes off every line, and log collectors treat a
+    frame as a line.
     """
     told = _details(record.details) if details else b""
     written: list[bytes] = []
@@ -56,7 +56,7 @@ def log_bytes(
 
 
 def _by_lines(stream: int, data: bytes, end: bytes) -> bytes:
-    # No step of Python for a line: a log has millions.
+    # No Python-level loop over lines: a log has millions.
     lines = data.split(b"\n")
     last = frame(stream, lines.pop() + end)
     return b"\n".join([*map(add, map(_HEAD_OF_LINE[stream], map(len, lines)), lines), last])

@@ -1,7 +1,7 @@
-"""A container's `HostConfig` in Docker's inspect (pure).
+"""A container's `HostConfig` in Docker's inspect JSON (pure).
 
-It is made of the typed spec. Members that the API was sent are shown as they came, unless they are filled in by the
-node or may have been changed since.
+It is built from the typed spec. Fields that a client sent to the API are echoed unchanged, unless the node fills them
+in or they may have been updated since.
 """
 
 from typing import Any, Final
@@ -143,7 +143,7 @@ def _limits(spec: OwnSpec) -> Json:
 
 
 def _mounts(mounts: tuple[Mount, ...]) -> Json:
-    """What `-v` and `--tmpfs` can say is shown as they would; volumes without a name are in `Config.Volumes`."""
+    """Mounts that `-v` and `--tmpfs` can express are shown in that form. Anonymous volumes are in `Config.Volumes`."""
     binds, tmpfs, others = [], {}, []
     for mount in mounts:
         if mount.type is MountType.TMPFS:

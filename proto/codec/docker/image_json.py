@@ -1,6 +1,6 @@
-"""Images in Docker's JSON: a row of the list, inspect, history, and what a registry has (pure).
+"""Images in Docker's JSON: list summary, inspect, history and distribution inspect (pure).
 
-Images are the runtime's messages, with details and sizes; a `config` is the image's own document.
+Images are the runtime's messages, with details and sizes. `config` is the image's config document.
 """
 
 from collections.abc import Mapping, Sequence
@@ -21,7 +21,7 @@ _EMPTY_CONFIG: Final[Json] = {
 
 
 def summary_json(image: pb.Image, version: tuple[int, int], *, containers: int = -1, is_shared: bool = False) -> Json:
-    """`containers` is how many are made of it, `is_shared` whether `SharedSize` is told; -1 is "not counted"."""
+    """`containers` counts those that use the image; `is_shared` includes `SharedSize`. -1 means "not counted"."""
     tags, digests = names_of(image)
     is_old = version < (1, 43)
     if is_old and not tags and not digests:

@@ -1,4 +1,4 @@
-"""Which images a Docker client means: by a name, or by the filters of a list (pure).
+"""Find images by name or id, and apply the filters of Docker's image list (pure).
 
 Images are the runtime's messages, with their details.
 """
@@ -43,14 +43,14 @@ def is_called(image: pb.Image, name: str) -> bool:
 
 
 def no_such_image(name: str) -> NotFound:
-    """Clients pull when they read these words."""
+    """Clients pull the image when they see this message."""
     with suppress(InvalidReference):
         name = name if name.startswith("sha256:") else parse_reference(name).familiar
     return NotFound(f"No such image: {name}", remedy="")
 
 
 def chosen(images: Sequence[pb.Image], filters: Filters, now: float) -> list[pb.Image]:
-    """Return those that pass, the newest first, with the names that `reference` lets pass.
+    """Return the matching images, newest first, with only the names that match `reference`.
 
     Raises InvalidArgument, and NotFound for an image that `before` or `since` names.
     """

@@ -1,4 +1,4 @@
-"""The login that a Docker client sends with a pull or push, in the header `X-Registry-Auth` (pure)."""
+"""Parse the registry credentials in a Docker client's `X-Registry-Auth` and `X-Registry-Config` headers (pure)."""
 
 import base64
 from collections.abc import Mapping
@@ -9,7 +9,7 @@ from pyswarm.proto.v1 import runtime_pb2 as pb
 
 
 def login_of(header: str) -> pb.RegistryLogin:
-    """Return the login in the header. As in Docker, one that cannot be read is none."""
+    """Return the login in the header. As in Docker, an unreadable header means no login."""
     try:
         said = msgspec.json.decode(base64.urlsafe_b64decode(header.strip() + "=="))
     except (ValueError, msgspec.DecodeError, RecursionError):

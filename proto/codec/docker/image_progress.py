@@ -1,4 +1,4 @@
-"""What a pull and a push report, in the lines that Docker's clients draw their bars from (pure)."""
+"""Pull and push progress as the JSON messages from which Docker's clients draw progress bars (pure)."""
 
 from typing import Any, Final
 
@@ -38,7 +38,7 @@ def platform_in(text: str) -> str:
 
 
 def platform_mismatch(name: str, image: pb.Image, platform: str) -> str:
-    """Return Docker's words when an image is for another architecture than is asked for, and else nothing."""
+    """Return Docker's message if an image is for another architecture than requested, otherwise ""."""
     if not platform or image.platform.architecture in ("", platform.split("/")[1]):
         return ""
     return (
@@ -48,7 +48,7 @@ def platform_mismatch(name: str, image: pb.Image, platform: str) -> str:
 
 
 class PullLines:
-    """The lines of one pull. The runtime does not say when a layer begins, or when all of it has come."""
+    """The progress lines of one pull. The runtime does not report when a layer starts or finishes downloading."""
 
     def __init__(self, wanted: ImageReference) -> None:
         self._wanted = wanted
@@ -59,7 +59,7 @@ class PullLines:
         lines: list[Json] = []
         is_head = not step.layer and step.status.startswith("Pulling from")
         if is_head:
-            return lines  # it is told with what follows: an image that is not there is a status, before any line
+            return lines  # sent with the next line: a missing image must be an HTTP status, before any output
         if not self._has_head:
             self._has_head = True
             wanted = self._wanted
@@ -88,7 +88,7 @@ def pulled_line(name: str, *, is_newer: bool) -> Json:
 
 
 def refusal_of_pull(wanted: ImageReference, error: NotFound | PermissionDenied) -> NotFound:
-    """Docker answers both with 404, and clients tell them apart by its words."""
+    """Docker returns 404 for both, and clients distinguish them by the message."""
     if isinstance(error, PermissionDenied):
         repository = ImageReference(wanted.registry, wanted.repository).familiar
         return NotFound(

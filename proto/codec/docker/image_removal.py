@@ -1,4 +1,4 @@
-"""When Docker refuses to remove an image, and what it tells of one that it has removed (pure)."""
+"""Docker's conflict rules for removing an image, and its response to a removal (pure)."""
 
 from collections.abc import Sequence
 
@@ -10,7 +10,7 @@ from pyswarm.proto.v1 import runtime_pb2 as pb
 
 
 def check_removal(name: str, image: pb.Image, users: Sequence[pb.Container], *, force: bool) -> None:
-    """Raise FailedPrecondition, in Docker's words, if `name` may not be removed. `users` are made of the image."""
+    """Raise FailedPrecondition with Docker's message if `name` may not be removed. `users` are its containers."""
     short = image.id.removeprefix("sha256:")[:12]
     seen = [Seen(each) for each in users]
     if is_called(image, name):

@@ -1,4 +1,4 @@
-"""What `/info` says of a node."""
+"""The response of Docker's `/info` for a node."""
 
 import ipaddress
 from collections import Counter

@@ -1,6 +1,6 @@
-"""Read a JSON object as Go does: names match in any case, unknown ones are ignored, `null` is as good as nothing.
+"""Read a JSON object as Go does: names are case-insensitive, unknown fields are ignored, and `null` means absent.
 
-A member of another type than is asked for is an InvalidArgument that names its place.
+A field of the wrong type raises InvalidArgument with the field's path.
 """
 
 import json
@@ -22,7 +22,7 @@ def parse_json(text: bytes | str, *, what: str = "JSON") -> Any:
     """Return the value. Whatever passes can be written as JSON and as UTF-8 again."""
     try:
         value = json.loads(text, parse_constant=_finite, parse_float=_finite)
-        # Half of a surrogate pair is JSON to Python, and no text to anybody else.
+        # Python accepts a lone surrogate in JSON, but it cannot be encoded as UTF-8.
         json.dumps(value, ensure_ascii=False).encode()
     except (ValueError, RecursionError) as error:
         reason = "it is nested too deeply" if isinstance(error, RecursionError) else str(error)
@@ -37,7 +37,7 @@ def _finite(text: str) -> float:
 
 
 class Members:
-    """`sent` is the object as it came. What is not there is empty: "", False, 0, (), {}."""
+    """`sent` is the object as received. A missing field reads as empty: "", False, 0, (), {}."""
 
     def __init__(self, sent: object, place: str = "") -> None:
         self.sent: Mapping[str, Any] = _checked(sent, dict, place or "the body") or {}
@@ -52,7 +52,7 @@ class Members:
         return bool(self._folded)
 
     def value(self, name: str) -> Any:
-        """Return the member of whatever type, or None."""
+        """Return the field, whatever its type, or None."""
         return self._folded.get(name.lower())
 
     def text(self, name: str) -> str:
@@ -94,7 +94,7 @@ class Members:
         return {key: Members(each, self.place(name)) for key, each in (self._get(name, dict) or {}).items()}
 
     def place(self, name: str) -> str:
-        """Return how a message calls the member: `HostConfig.Memory`."""
+        """Return the field's path for error messages: `HostConfig.Memory`."""
         return f"{self._place}.{name}" if self._place else name
 
     def _get(self, name: str, kind: type[T]) -> T | None:

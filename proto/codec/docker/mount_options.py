@@ -1,6 +1,6 @@
-"""Read the options of an element of `Mounts`, which a container's body and a service's spec write alike.
+"""Parse the options of an element of `Mounts`, which are the same for containers and services.
 
-Which types and members a mount may have is judged by the callers, each in the words that Docker has there.
+The callers validate a mount's type and fields, each with Docker's messages for that endpoint.
 """
 
 from collections.abc import Mapping

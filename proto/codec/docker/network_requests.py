@@ -1,4 +1,4 @@
-"""Read the bodies of Docker's requests about networks (pure). What they ask for is judged by whoever keeps networks."""
+"""Parse the bodies of Docker's network requests (pure). The worker or the managers validate the result."""
 
 from typing import NamedTuple
 

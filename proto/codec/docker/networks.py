@@ -1,4 +1,4 @@
-"""Networks in Docker's JSON, for the command line and the API alike: of this node, of the cluster, built in (pure)."""
+"""Node-local, cluster and built-in networks in Docker's JSON, for both the CLI and the API (pure)."""
 
 from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable, Mapping
@@ -115,7 +115,7 @@ def _container(name: str, endpoint: str, address: str, address6: str, hardware_a
 
 
 def _services(view: NetworkNews) -> Json:
-    """Containers that were connected by hand stand under the empty name, as in Docker."""
+    """Manually connected containers are listed under the empty name, as in Docker."""
     addresses = {peer.number: peer.address for peer in view.peers}
     tasks: dict[str, list[Json]] = defaultdict(list)
     for each in view.endpoints:

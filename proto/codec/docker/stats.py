@@ -1,4 +1,4 @@
-"""What a container has used, as Docker's API tells it. Clients work out rates from a sample and the one before."""
+"""Container resource usage in Docker's stats JSON. Clients compute rates from a sample and the previous one."""
 
 from typing import Any
 

@@ -1,4 +1,4 @@
-"""Moments and lengths of time as Docker's API writes and takes them. Ours are seconds, moments since the epoch."""
+"""Timestamps and durations in the Docker API's formats. pyswarm uses seconds, and timestamps since the epoch."""
 
 import re
 from datetime import UTC, datetime
@@ -13,7 +13,7 @@ _SECONDS = re.compile(r"-?[0-9]{1,11}(?:\.[0-9]{1,18})?")
 
 
 def rfc3339(moment: float) -> str:
-    """Return a moment with nine digits behind the point, in UTC; 0 is never."""
+    """Format a timestamp in UTC with nine decimals; 0 means never."""
     return rfc3339_of_nanoseconds(nanoseconds(moment)) if moment else NEVER
 
 
@@ -23,13 +23,13 @@ def rfc3339_of_nanoseconds(moment_ns: int) -> str:
 
 
 def nanoseconds(seconds: float) -> int:
-    # In two parts: the product of a moment and 1e9 has more digits than a float holds.
+    # In two parts: a timestamp times 1e9 has more digits than a float holds.
     whole, fraction = divmod(seconds, 1)
     return int(whole) * 1_000_000_000 + round(fraction * 1e9)
 
 
 def parse_moment(text: str, *, what: str) -> float:
-    """Return the moment in a query's `since` or `until`: seconds with a fraction, or RFC 3339. None given is 0."""
+    """Parse a query's `since` or `until`: fractional seconds or RFC 3339. An empty text gives 0."""
     if not text:
         return 0.0
     if _SECONDS.fullmatch(text):
@@ -53,7 +53,7 @@ def parse_time_or_age(text: str, *, now: float) -> float:
         return datetime.fromisoformat(text).timestamp()
     except (ValueError, OverflowError) as error:
         raise InvalidArgument(
-            f'"{text}" is neither a moment nor a length of time', remedy="Write 2026-01-02T13:23:37Z or 42m."
+            f'"{text}" is neither a timestamp nor a length of time', remedy="Write 2026-01-02T13:23:37Z or 42m."
         ) from error
 
 

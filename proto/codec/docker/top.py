@@ -1,6 +1,6 @@
-"""A container's processes as `ps` would list them for `ps_args`. No `ps` is run: the arguments are a client's text.
+"""List a container's processes as `ps` would for `ps_args`. No `ps` is run, because the arguments are untrusted.
 
-Options that choose processes mean nothing, for all of the container's are listed. Others are refused by name.
+Options that select processes are ignored, since all of the container's are listed. Other options are rejected by name.
 """
 
 from collections.abc import Callable, Iterator, Mapping

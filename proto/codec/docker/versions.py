@@ -1,11 +1,11 @@
-"""The versions of Docker's API that are served, and what `/version` says."""
+"""The supported versions of the Docker API, and the response of `/version`."""
 
 from typing import Any, Final
 
 from pyswarm.proto.version import VERSION
 
 OLDEST: Final = (1, 24)
-"""Traefik up to 3.6.0 asks for it without looking."""
+"""Traefik up to 3.6.0 uses this version without negotiating."""
 
 _RELEASES: Final = (
     ((1, 44), "25.0.0"), ((1, 43), "24.0.0"), ((1, 42), "23.0.0"), ((1, 41), "20.10.0"), ((1, 40), "19.03.0"),
@@ -19,7 +19,7 @@ def version_text(version: tuple[int, int]) -> str:
 
 
 def docker_release(newest: tuple[int, int]) -> str:
-    """Return a release of Docker's whose API is served, with ours behind it: tools refuse a number below 1."""
+    """Return the Docker release of the served API, with pyswarm's version appended: tools reject versions below 1."""
     ours = VERSION.replace("+", ".")  # a semantic version has one plus at most
     return next(f"{release}+pyswarm.{ours}" for api, release in _RELEASES if api <= newest)
 

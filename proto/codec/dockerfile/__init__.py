@@ -1,6 +1,6 @@
-"""Dockerfiles and their ignore files, read as BuildKit reads them. Pure.
+"""Parse Dockerfiles and their ignore files as BuildKit does. Pure.
 
-`lines` cuts the text into instructions, `values` each of them into its parts, `instructions` checks them and sorts them
-into stages; `words` expands variables, `settings` applies what only changes an image's config. What a build does with
-all that is decided in the runtime's `builder`.
+`lines` splits the text into instructions, `values` splits each into its parts, and `instructions` validates them and
+groups them into stages. `words` expands variables, and `settings` applies the instructions that only change an image's
+config. The runtime's `builder` plans and runs the build.
 """

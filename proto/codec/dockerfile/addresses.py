@@ -1,4 +1,4 @@
-"""Addresses that files of a build come from: which are git repositories, and what of them is meant."""
+"""Parse the URLs of remote build sources: git repositories with their ref and directory, and plain downloads."""
 
 import re
 from urllib.parse import unquote
@@ -38,12 +38,12 @@ def repository_of(text: str) -> Repository | None:
 
 
 def file_name_of(address: str) -> str:
-    """Return what a file is called that comes from an address."""
+    """Return the file name for a download from this URL."""
     path = address.partition("#")[0].partition("?")[0].partition("://")[2].partition("/")[2]
     name = clean_path(unquote(path).replace("\0", "")).rpartition("/")[2]
     return name or "__unnamed__"
 
 
 def without_login(address: str) -> str:
-    """Return an address, or a text with some, as it may be shown and kept."""
+    """Mask the credentials in a URL, or in a text with URLs, so that it can be shown and stored."""
     return _LOGIN.sub(r"\1xxxxx@", address)

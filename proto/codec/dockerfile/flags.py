@@ -1,4 +1,4 @@
-"""What the values of flags mean, once their variables are expanded: mounts, modes and platforms."""
+"""Parse the values of instruction flags after variable expansion: mounts, modes and platforms."""
 
 import csv
 import re
@@ -62,7 +62,7 @@ def run_mount(text: str, expanded: Callable[[str], str], place: Place) -> RunMou
         return _mount({_SPELLINGS.get(name, name): expanded(value) for name, value in written.items()})
     except InvalidArgument as error:
         if type(error) is not InvalidArgument:
-            raise  # it has its place
+            raise  # it already has its source location
         raise place.error(f"invalid --mount: {error.message}", error.remedy, text) from error
 
 
@@ -148,7 +148,7 @@ class Platform(Struct, frozen=True):
 
 
 def parse_platform(text: str, own: Platform) -> Platform:
-    """Return the platform of `linux/arm64/v8`, `arm64` or `linux`; "" is `own`. Raises InvalidArgument."""
+    """Return the platform of `linux/arm64/v8`, `arm64` or `linux`; "" means `native`. Raises InvalidArgument."""
     if "," in text:
         raise InvalidArgument("an image is built for one platform at a time", remedy="Build each with its own tag.")
     match = _PLATFORM.fullmatch(text.lower())

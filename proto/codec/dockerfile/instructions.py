@@ -1,4 +1,4 @@
-"""Check a Dockerfile's instructions, as far as that needs no variables, and sort them into stages."""
+"""Validate a Dockerfile's instructions, as far as possible without variables, and group them into stages."""
 
 import re
 from collections.abc import Iterable, Mapping
@@ -145,7 +145,7 @@ def check(instruction: Instruction) -> None:
 
 def _instead_of(keyword: str) -> str:
     if "\N{NO-BREAK SPACE}" in keyword:
-        return "Here is a no-break space, which looks like a blank and is none: type it anew."
+        return "This is a no-break space, which only looks like a blank: replace it with a normal space."
     if keyword.startswith("```"):
         return "Remove the lines with ```: they belong to the page that the file was copied from."
     near = get_close_matches(keyword[:20], _FLAGS, n=1)

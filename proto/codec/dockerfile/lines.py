@@ -1,4 +1,4 @@
-"""Cut a Dockerfile into instructions: directives, comments, continued lines and heredocs."""
+"""Split a Dockerfile into instructions, handling directives, comments, line continuations and heredocs."""
 
 import re
 from collections.abc import Mapping, Sequence
@@ -61,7 +61,7 @@ class Lines(Struct, frozen=True):
 
 
 def read_lines(text: str, file: str = "Dockerfile") -> Lines:
-    """Return the instructions of a text, whether or not anybody knows them. Raises InvalidDockerfile."""
+    """Return the instructions of a text, including unknown ones. Raises InvalidDockerfile."""
     if len(text) > BYTES_MAX:
         raise InvalidDockerfile(f"{file} is longer than {BYTES_MAX >> 20} MiB", remedy="Is it a Dockerfile at all?")
     if text.count("\n") > LINES_MAX:

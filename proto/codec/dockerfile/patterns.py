@@ -1,7 +1,7 @@
-"""Patterns of paths: those of `.dockerignore`, of `--exclude`, and of the sources of COPY.
+"""Match path patterns: those of `.dockerignore`, of `--exclude`, and of the sources of COPY.
 
-They are Go's: `*`, `?`, `[a-z]` and `[^a]` within a name, and `**` for any number of directories. A tree is matched
-while it is walked, name by name, so that a file costs only the patterns that can still match it.
+The syntax is Go's: `*`, `?`, `[a-z]` and `[^a]` within a name, and `**` for any number of directories. A tree is
+matched name by name while it is walked, so a file costs only the patterns that can still match it.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -71,15 +71,18 @@ def ignore_patterns(text: str) -> list[str]:
 
 
 class State(NamedTuple):
-    """How patterns stand at a path: the last that has matched it or a directory above it (-1: none), and those that may
-    match below it, each with how many of its names are used up."""
+    """The match state at a path.
+
+    `last` is the last pattern that matched it or a parent directory (-1 for none). `pending` holds the patterns that
+    may match below it, each with the number of its names consumed so far.
+    """
 
     last: int
     going: frozenset[tuple[int, int]]
 
 
 class Patterns:
-    """The last that matches counts; one that begins with `!` takes back."""
+    """The last matching pattern wins; one that begins with `!` negates."""
 
     def __init__(self, patterns: Sequence[str]) -> None:
         self._takes_back = [pattern.startswith("!") for pattern in patterns]
@@ -130,7 +133,7 @@ class Patterns:
         return any(_ANY_DEPTH not in self._names[number][: used + 1] for number, used in state.going)
 
     def may_change(self, state: State) -> bool:
-        """Whether something below may fare otherwise than the directory itself."""
+        """Whether a path below may match differently than the directory itself."""
         return any(self._takes_back[number] == self.is_matched(state) for number, _ in state.going)
 
 
@@ -145,8 +148,10 @@ def _names(pattern: str) -> list[str]:
 
 
 def walk(children: Children, *, without: Sequence[str] = (), only: Sequence[str] = ()) -> Iterator[str]:
-    """Yield the paths of a tree, a directory before what is in it: but for what `without` matches, and if there is an
-    `only`, what that matches. A directory is there if something in it is; so is what is no directory on `only`'s way.
+    """Yield the paths of a tree, parents first, except those that match `without`.
+
+    If `only` is given, yield just what it matches. A directory is included if something in it is, and so is a
+    non-directory on the way to a pattern of `only`.
     """
     left_out = Patterns(without)
     wanted = Patterns([f"/{each}" for each in only] if only and "/" not in map(clean_path, only) else [_ANY_DEPTH])

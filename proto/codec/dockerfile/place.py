@@ -1,4 +1,4 @@
-"""Where in a Dockerfile something stands, and errors that show it."""
+"""Source locations in a Dockerfile, and errors that point at them."""
 
 from msgspec import Struct
 

@@ -1,1 +1,4 @@
-"""The cluster's objects as Docker's JSON, and specs from it (pure). Networks and containers are beside this package."""
+"""Convert cluster objects to Docker's JSON, and parse specs from it (pure).
+
+Networks and containers are in the parent package.
+"""

@@ -1,4 +1,4 @@
-"""Services, tasks and nodes as Docker's API answers with them, where that is not what `pyswarm inspect` prints."""
+"""Docker API responses for services, tasks and nodes, where they differ from the output of `pyswarm inspect`."""
 
 from collections.abc import Mapping
 from typing import Final
@@ -16,7 +16,7 @@ from pyswarm.proto.printable import escape_line
 
 _NOT_IN_TEMPLATES: Final = ("RestartPolicy", "ContainerSpec.StopGracePeriod")
 _NOT_PUBLIC: Final = ("UpdateConfig", "RollbackConfig", *(f"TaskTemplate.{path}" for path in _NOT_IN_TEMPLATES))
-"""A worker is not told these, and must not show their defaults in their place."""
+"""Workers do not receive these fields, and must not show defaults in their place."""
 
 
 def service_answer(
@@ -39,7 +39,7 @@ def service_answer(
 
 
 def _is_of_an_earlier_change(service: Service) -> bool:
-    """Docker forgets an update's end at the next change: its clients wait for no new replica while they see one."""
+    """Docker clears a finished update's status at the next change; while it is set, clients wait for no replica."""
     before, spec = service.previous_spec, service.spec
     has_ended = service.update_status.state in (UpdateState.COMPLETED, UpdateState.ROLLBACK_COMPLETED)
     if not has_ended or before is None:
@@ -48,7 +48,7 @@ def _is_of_an_earlier_change(service: Service) -> bool:
 
 
 class TaskAnswers:
-    """For the tasks of one list: what those of a revision have in common is made once."""
+    """Builds the task responses of one list. The part shared by the tasks of a revision is built once."""
 
     def __init__(
         self,
@@ -95,7 +95,7 @@ def node_answer(node: Node, tls_info: Json) -> Json:
     found = without(node_json(node), ("Role", "Spec.DrainTimeout"))
     found["Description"]["TLSInfo"] = tls_info
     _escape_messages(found["Status"])
-    # An agent of the first release tells no data path, and has fewer drivers.
+    # An agent of the first release reports no data path, and has fewer drivers.
     if node.description.data_path is not None:
         plugins = [{"Type": kind, "Name": name} for kind, names in DRIVERS.items() for name in names]
         found["Description"]["Engine"]["Plugins"] = plugins

@@ -1,6 +1,6 @@
-"""Docker's `TLSInfo`: the root certificate, with its subject and public key as they stand in it.
+"""Docker's `TLSInfo`: the root certificate, with its subject and public key in DER.
 
-The certificate is the cluster's own, so four steps through its DER do; a library for that would double the engine.
+The certificate is the cluster's own, so a minimal DER walk is enough; a library would double the engine's size.
 """
 
 import base64
@@ -8,11 +8,11 @@ import base64
 from pyswarm.proto.codec.docker.cluster.forms import Json
 
 _SUBJECT = 5
-"""Its place after version, serial number, signature, issuer and validity; the key follows (RFC 5280, 4.1)."""
+"""The subject follows version, serial number, signature, issuer and validity; then comes the key (RFC 5280, 4.1)."""
 
 
 def tls_info(root_pem: str) -> Json:
-    """Return it for a certificate of version 3; of anything else only the text."""
+    """Return the `TLSInfo` of an X.509 v3 certificate; for anything else, only `TrustRoot`."""
     found: Json = {"TrustRoot": root_pem}
     try:
         der = base64.b64decode("".join(line for line in root_pem.splitlines() if not line.startswith("-")))

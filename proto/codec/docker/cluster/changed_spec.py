@@ -1,7 +1,8 @@
-"""What a service's spec becomes by an update through Docker's API.
+"""Merge a service update from the Docker API into the stored spec.
 
-A client sends a whole spec, and cannot say all that ours can. So only what differs from what it was shown is taken:
-the rest stays exactly as it is stored, and no task is replaced for a way of writing.
+A client sends a whole spec, but cannot express everything that pyswarm's spec can. So only the fields that differ from
+what the client was shown are applied. The rest stays exactly as stored, and a mere difference in notation replaces no
+task.
 """
 
 from collections.abc import Callable, Mapping
@@ -41,14 +42,14 @@ _KNOWN_SINCE: Final[Mapping[tuple[int, int], tuple[str, ...]]] = {
     ),
     (1, 52): ("TaskTemplate.Resources.SwapBytes", "TaskTemplate.Resources.MemorySwappiness"),
 }
-"""A client of an older version drops these members without meaning to."""
+"""Clients of an older API version drop these fields unintentionally."""
 
 _PLACES: Final[Mapping[str, Callable[[Any], str]]] = {
     "mounts": lambda mount: mount.target,
     "secrets": lambda reference: reference.path,
     "configs": lambda reference: reference.path,
 }
-"""Lists whose elements have members of ours, and what tells that two of them are the same one."""
+"""Lists whose elements have pyswarm-only fields, with the key that identifies an element."""
 
 _UNORDERED: Final = frozenset({"ports", "ulimits", "extra_hosts", "constraints", "platforms", "aliases"})
 """Clients sort these as they like."""
@@ -57,7 +58,7 @@ _OPTIONAL: Final[Mapping[str, Struct]] = {"confinement": Confinement(), "tuning"
 
 
 def changed_spec(stored: ServiceSpec, said: Reading, *, version: tuple[int, int]) -> ServiceSpec:
-    """Return `stored` as a client of this API version wants it. Raises InvalidArgument as `read_service`."""
+    """Return `stored` with the changes of a client of this API version. Raises InvalidArgument like `read_service`."""
     unknown = tuple(path for since, paths in _KNOWN_SINCE.items() if version < since for path in paths)
     shown = read_service(Reading(without(docker_spec(stored), unknown)))
     sent = read_service(said)
@@ -67,7 +68,7 @@ def changed_spec(stored: ServiceSpec, said: Reading, *, version: tuple[int, int]
         placement = replace(template.placement, platforms=shown.task_template.placement.platforms)
         template = replace(template, placement=placement)
     spec = _merged(stored, shown, replace(sent, name=sent.name or stored.name, task_template=template))
-    # The GPUs that each task gets are a member of ours, and cannot do without their reservation.
+    # The GPU count per task is a pyswarm-only field, and needs its reservation.
     if any(task_problems(spec.task_template)):
         spec = replace(spec, task_template=with_gpus_reserved(spec.task_template))
     if at(said.said, f"{_CONTAINER}.Privileges.NoNewPrivileges"):
@@ -83,7 +84,7 @@ def _merged(stored: S, shown: S, sent: S) -> S:
 
 
 def _member(name: str, stored: Any, shown: Any, sent: Any) -> Any:
-    """Return what a member becomes that was sent otherwise than it was shown."""
+    """Return the new value of a field that was sent differently than it was shown."""
     if (empty := _OPTIONAL.get(name)) is not None:
         merged = _merged(stored or empty, shown or empty, sent or empty)
         return None if merged == empty else merged
@@ -115,7 +116,7 @@ def _networks(stored: tuple[Any, ...], sent: tuple[Any, ...]) -> tuple[Any, ...]
 
 
 def _variables(env: tuple[str, ...]) -> dict[str, str]:
-    """Of two with one name the later counts."""
+    """If a name occurs twice, the later value wins."""
     return {each.partition("=")[0]: each for each in env}
 
 

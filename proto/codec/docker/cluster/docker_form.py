@@ -1,7 +1,7 @@
-"""A service's spec as Docker's API shows it: without the members that only pyswarm has, and as it was sent.
+"""A service's spec as the Docker API shows it: without pyswarm-only fields, and as the client sent it.
 
-Docker leaves out the defaults that it was not sent, and gives back members that have no effect. Our specs cannot tell
-a default from a value, so `AsSent` keeps that difference and nothing else of a request.
+Docker omits defaults that were not sent, and echoes fields that have no effect. pyswarm's specs cannot distinguish a
+default from an explicit value, so `AsSent` stores that difference and nothing else of a request.
 """
 
 import hashlib
@@ -32,7 +32,7 @@ OURS: Final = (
     *(f"{config}.{name}" for config in ("UpdateConfig", "RollbackConfig") for name in ("ProgressDeadline", "Canary")),
     *(f"TaskTemplate.{path}" for path in _OURS_IN_TEMPLATES),
 )
-"""What `pyswarm inspect` shows besides Docker's members."""
+"""The fields that `pyswarm inspect` shows in addition to Docker's."""
 
 _OPTIONAL: Final = (
     "UpdateConfig",
@@ -45,7 +45,7 @@ _OPTIONAL: Final = (
     "TaskTemplate.RestartPolicy.Delay",
     "TaskTemplate.RestartPolicy.Window",
 )
-"""Members that Docker shows only when they were sent. `AsSent.left_out` has a bit for each: add at the end only."""
+"""Fields that Docker shows only if they were sent. `AsSent.left_out` has a bit for each, so only append here."""
 
 _RESOLVED: Final = ("TaskTemplate.Networks", "TaskTemplate.ContainerSpec.Secrets", "TaskTemplate.ContainerSpec.Configs")
 """Managers fill in ids there, so they are shown as they are stored."""
@@ -83,7 +83,7 @@ def _completed(found: Json) -> Json:
 
 
 def as_sent_of(said: Json, spec: ServiceSpec) -> AsSent:
-    """Return how a request differs from the spec that it became; `said` is what was read of it."""
+    """Return how a request differs from the resulting spec. `request` holds the fields that were read from it."""
     full, usual = docker_spec(spec), docker_spec(ServiceSpec())
     left_out = sum(
         1 << bit for bit, path in enumerate(_OPTIONAL) if at(said, path) is None and at(full, path) == at(usual, path)
@@ -112,7 +112,7 @@ def _hash(full: Json) -> bytes:
 
 
 def _beyond(said: Json, full: Json) -> Json:
-    """Return the members of `said` that `full` lacks. Those of mounts are found by their targets."""
+    """Return the fields of `request` that `full` lacks. Mounts are matched by target."""
     more: Json = {}
     for name, value in said.items():
         if name not in full:
@@ -137,12 +137,12 @@ def _by_target(mounts: list[Json]) -> Json:
 
 
 def at(found: Json, path: str) -> Any:
-    """Return the member at a dotted path, or None."""
+    """Return the field at a dotted path, or None."""
     return next((holder.get(name) for holder, name in _holders(found, path)), None)
 
 
 def without(found: Json, paths: tuple[str, ...]) -> Json:
-    """Take the members at dotted paths out of `found`, and return it. A path goes through every element of a list."""
+    """Remove the fields at dotted paths from `document`, and return it. A path applies to every element of a list."""
     for path in paths:
         for holder, name in _holders(found, path):
             holder.pop(name, None)

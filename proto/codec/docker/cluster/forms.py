@@ -1,4 +1,4 @@
-"""What all of the cluster's objects have in common in Docker's JSON."""
+"""The metadata fields that all cluster objects share in Docker's JSON, and omission of empty fields."""
 
 from collections.abc import Mapping
 from typing import Any

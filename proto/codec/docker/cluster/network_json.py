@@ -32,7 +32,7 @@ def stored_network_json(network: Network) -> Json:
 
 
 def with_prefix(address: str, network: Network | None) -> Sequence[str]:
-    """Return an address with the length of its subnet's prefix, and its IPv6 twin where the network has one."""
+    """Return an address with its prefix length, and the derived IPv6 address if the network has IPv6."""
     subnets = [each.subnet for each in network.subnets] if network is not None else []
     if not address or not subnets:
         return [address]
@@ -45,7 +45,7 @@ def driver_of(network: Network) -> str:
 
 
 def scope_of(network: Network) -> str:
-    """Return who keeps it. Docker calls one that only holds a configuration local."""
+    """Return the network's scope. Docker reports a config-only network as local."""
     return "local" if is_own_id(network.id) or network.id in BUILT_IN or network.spec.config_only else "swarm"
 
 

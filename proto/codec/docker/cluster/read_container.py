@@ -1,4 +1,4 @@
-"""Read the `ContainerSpec` of a service from Docker's JSON. Whether it makes sense is validate.py's to say."""
+"""Parse a service's `ContainerSpec` from Docker's JSON. validate.py validates the result."""
 
 from typing import Final
 
@@ -21,7 +21,7 @@ _CONSISTENCIES: Final = dict.fromkeys(("default", "consistent", "cached", "deleg
 
 
 def read_container(said: Reading) -> ContainerSpec:
-    """Raises InvalidArgument naming the member that is malformed or not supported."""
+    """Raises InvalidArgument naming the field that is malformed or not supported."""
     said.choice("Isolation", {"default": None}, None)
     names = said.inner("DNSConfig")
     return ContainerSpec(
@@ -96,7 +96,7 @@ def _confinement(said: Reading) -> Confinement | None:
     context.flag("Disable")
     if any(context.text(name) for name in ("User", "Role", "Type", "Level")):
         raise said.refused("SELinuxContext", "Containers get no SELinux labels here: leave it out.")
-    # Go's clients write false wherever they write Privileges at all, so it cannot mean that somebody asks for them.
+    # Go clients send false whenever they send Privileges at all, so false cannot be a request for new privileges.
     said.flag("NoNewPrivileges")
     profile = seccomp.data("Profile").decode(errors="replace")
     found = Confinement(

@@ -1,6 +1,6 @@
-"""Read a `ServiceSpec` from Docker's JSON. Whether it makes sense is validate.py's to say.
+"""Parse a `ServiceSpec` from Docker's JSON. validate.py validates the result.
 
-What is left out has Docker's default, and what only pyswarm can say has pyswarm's.
+Omitted fields get Docker's defaults, and pyswarm-only fields get pyswarm's.
 """
 
 from enum import IntEnum
@@ -40,7 +40,7 @@ _RUNTIMES: Final = {"container": None}
 
 
 def read_service(said: Reading) -> ServiceSpec:
-    """Raises InvalidArgument naming the member that is malformed or not supported."""
+    """Raises InvalidArgument naming the field that is malformed or not supported."""
     template = _template(said.inner("TaskTemplate"))
     endpoint = said.inner("EndpointSpec")
     return ServiceSpec(

@@ -1,4 +1,4 @@
-"""Read an object of a request, and remember what was read of it: Docker gives that back."""
+"""Read a request's JSON object and record which fields were read, because Docker echoes them back."""
 
 import base64
 from collections.abc import Mapping
@@ -12,7 +12,7 @@ T = TypeVar("T")
 
 
 class Reading(Members):
-    """`said` has the members that were asked for and are there, under Docker's own spelling."""
+    """`recorded` has the fields that were read and are present, in Docker's own spelling."""
 
     def __init__(self, sent: object, place: str = "") -> None:
         super().__init__(sent, place)

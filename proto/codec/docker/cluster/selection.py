@@ -1,4 +1,4 @@
-"""Which services, tasks, nodes, secrets and configs the filters of a list leave, in the CLI and in the API."""
+"""List filters for services, tasks, nodes, secrets and configs, shared by the CLI and the API."""
 
 from typing import Final
 
@@ -27,7 +27,7 @@ _WORDS: Final = {
 
 
 def check_words(filters: Filters) -> None:
-    """Raise InvalidArgument for a mode, role, membership or state that there is not."""
+    """Raise InvalidArgument for an unknown mode, role, membership or state."""
     for key, words in _WORDS.items():
         if wrong := [value for value in filters.values(key) if value not in words]:
             raise InvalidArgument(f"Invalid {key} filter: '{wrong[0]}'", remedy=f"There are: {', '.join(words)}.")
@@ -59,7 +59,7 @@ def is_task_kept(
     is_alike: bool,
     node: Node | None = None,
 ) -> bool:
-    """Its service and node are the managers' to judge. `is_alike`: it runs what its service's present tasks do."""
+    """The managers apply the service and node filters. `is_alike`: the task runs the same spec as current tasks."""
     name = service.spec.name if service is not None else revision.service_name if revision is not None else ""
     is_present = service is not None and task.spec_version == service.spec_version
     return (

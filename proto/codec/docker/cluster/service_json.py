@@ -1,6 +1,6 @@
-"""A service as the JSON of Docker's API: its names, nanoseconds, RFC 3339 moments.
+"""A service as the JSON of Docker's API, with its field names, nanoseconds and RFC 3339 timestamps.
 
-Members that are empty are left out, as Docker leaves them out.
+Empty fields are omitted, as in Docker.
 """
 
 from collections.abc import Mapping, Sequence
@@ -21,7 +21,7 @@ from pyswarm.proto.model.states import UpdateOrder, UpdateState, VolumePolicy
 
 
 def service_json(service: Service, networks: Mapping[str, Network]) -> Json:
-    """Return the service as `GET /services/ID` gives it; `networks` are those of its virtual addresses, by id."""
+    """Return the service as `GET /services/ID` gives it; `networks` are those of its virtual IPs, by id."""
     found: Json = {
         **meta_json(service),
         "Spec": spec_json(service.spec),
@@ -69,7 +69,7 @@ def _run(run: JobStatus) -> Json:
 
 
 def spec_json(spec: ServiceSpec) -> Json:
-    """Return a service's spec. A mode is written even when it has no members; a job has no update settings."""
+    """Return a service's spec. A mode is written even when it has no fields; a job has no update settings."""
     found = {
         "Name": spec.name,
         "Labels": dict(spec.labels),

@@ -1,4 +1,4 @@
-"""The cluster itself as Docker's `Swarm`, and the specs of it and of a node from Docker's JSON."""
+"""The cluster as Docker's `Swarm` JSON, and parsers for cluster and node specs."""
 
 from collections.abc import Iterator, Mapping
 from typing import Any, Final
@@ -25,7 +25,7 @@ _RAFT: Final = {
     "ElectionTick": 10,
     "HeartbeatTick": 1,
 }
-"""Docker's defaults. Managers here go by sizes and by config.toml."""
+"""Docker's defaults, shown only. pyswarm's managers use sizes and config.toml instead."""
 
 _FORCE_ROTATE: Final = "CAConfig.ForceRotate"
 _NO_ROTATION: Final = "A cluster keeps the root certificate that it was made with."
@@ -133,7 +133,7 @@ def read_recovered_cluster(body: Reading, stored: ClusterSpec) -> ClusterSpec:
 
 
 def _pruned(value: Any) -> Any:
-    """Drop empty members, which one client sends and another leaves out."""
+    """Drop empty fields, which one client sends and another omits."""
     if isinstance(value, list):
         return [_pruned(item) for item in value]
     return {key: item for key, item in value.items() if item} if isinstance(value, Mapping) else value

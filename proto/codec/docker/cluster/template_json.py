@@ -1,4 +1,4 @@
-"""What a service's tasks are made of, as the JSON of Docker's API, with the members that only pyswarm has."""
+"""A service's task template as the JSON of Docker's API, including pyswarm-only fields."""
 
 import base64
 from typing import Any
@@ -142,7 +142,7 @@ def _privileges(container: ContainerSpec) -> Json:
 
 
 def _named(value: Any) -> Any:
-    """Return a record that Docker's services do not have, with its members named in Docker's manner."""
+    """Convert a pyswarm-only record, with its fields named in Docker's style."""
     if isinstance(value, Struct):
         return without_empty({name.title().replace("_", ""): _named(each) for name, each in asdict(value).items()})
     return [_named(each) for each in value] if isinstance(value, tuple) else value

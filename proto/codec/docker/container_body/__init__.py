@@ -1,5 +1,5 @@
-"""The bodies of `POST /containers/create` and `…/update`, read into our records (pure). `create.py` is the way in.
+"""Parse the bodies of `POST /containers/create` and `…/update` into model records (pure). Start at `create.py`.
 
-Every member is honoured, refused by name, or warned of where Docker warns. Refusals have Docker's words. What flags and
-JSON can both get wrong is judged later, by the worker; the way back is `container_json.py`.
+Every field is honoured, rejected by name, or warned about where Docker warns. Errors use Docker's messages. Checks
+common to flags and JSON are left to the worker. `container_json.py` does the reverse conversion.
 """

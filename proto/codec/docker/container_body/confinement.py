@@ -1,4 +1,4 @@
-"""Read how far a container is shut in: privileges, devices, namespaces, masked paths."""
+"""Parse a container's isolation settings: privileges, devices, namespaces and masked paths."""
 
 from msgspec.structs import replace
 

@@ -1,4 +1,4 @@
-"""Read the body of `POST /containers/create`: `Config` itself, and what of `HostConfig` has no module beside this."""
+"""Parse the body of `POST /containers/create`: `Config`, and the `HostConfig` fields that no sibling module handles."""
 
 import json
 from typing import Final
@@ -21,7 +21,7 @@ RUNTIMES: Final = ("runc", "io.containerd.runc.v2", "pyswarm")
 """Names that all mean the one runtime there is."""
 USUAL_GRACE_SECONDS: Final = 10
 ATTACHED: Final = ("AttachStdin", "AttachStdout", "AttachStderr")
-"""They tell the client what to attach to when it starts the container, and mean nothing to the node."""
+"""These only record which streams the client attaches to at start; the node ignores them."""
 _REFUSED: Final = {
     "StorageOpt": ("--storage-opt is not supported", "Limit what it writes with --tmpfs or a volume."),
     "Cgroup": ("HostConfig.Cgroup is not supported", "Give both containers one CgroupParent."),

@@ -1,4 +1,4 @@
-"""Read which networks a container is on, and which of its ports are published."""
+"""Parse a container's network endpoints, exposed ports and port bindings."""
 
 import ipaddress
 from typing import Final
@@ -14,7 +14,7 @@ from pyswarm.proto.model.own_containers import OwnEndpoint, PortBinding
 _PORT_MAX: Final = 65535
 _PROTOCOLS: Final = ("tcp", "udp", "sctp")
 _PORTS_MAX: Final = 2 * _PORT_MAX
-"""A few bytes may name a range: no more ports are made of them than there are."""
+"""Limits the expansion of port ranges, which take only a few bytes to write."""
 _WITH_ANOTHERS: Final = {
     "Hostname": "conflicting options: hostname and the network mode",
     "MacAddress": "conflicting options: mac-address and the network mode",
@@ -25,11 +25,11 @@ _WITH_ANOTHERS: Final = {
     "PortBindings": "conflicting options: port publishing and the container type network mode",
     "PublishAllPorts": "conflicting options: port publishing and the container type network mode",
 }
-"""What a container cannot have in the network of another, of `Config` and `HostConfig`."""
+"""Fields of `Config` and `HostConfig` that conflict with joining another container's network."""
 
 
 def endpoints_of(body: Members, version: tuple[int, int]) -> tuple[OwnEndpoint, ...]:
-    """Return one at least. Where `EndpointsConfig` names networks, `NetworkMode` only says which comes first."""
+    """Return at least one endpoint. If `EndpointsConfig` names networks, `NetworkMode` only selects the first."""
     host = body.inner("HostConfig")
     mode = "none" if body.flag("NetworkDisabled") else _network(host.text("NetworkMode"))
     given = {_network(name): each for name, each in body.inner("NetworkingConfig").by_key("EndpointsConfig").items()}
@@ -59,7 +59,9 @@ def endpoints_of(body: Members, version: tuple[int, int]) -> tuple[OwnEndpoint, 
 
 
 def endpoint_of(network: str, settings: Members) -> OwnEndpoint:
-    """Return the wish in Docker's `EndpointSettings`. Its other members are what inspect has told, and are not read."""
+    """Return the endpoint that Docker's `EndpointSettings` request. Its other fields are inspect output,
+    and ignored.
+    """
     addresses = settings.inner("IPAMConfig")
     if addresses.texts("LinkLocalIPs"):
         raise InvalidArgument("IPAMConfig.LinkLocalIPs is not supported", remedy="Leave out --link-local-ip.")

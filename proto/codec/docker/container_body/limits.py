@@ -1,4 +1,4 @@
-"""Read what a container gets of its node, and when it is started again: the members that an update may change."""
+"""Parse a container's resource limits and restart policy: the fields that an update may change."""
 
 from typing import Final
 
@@ -41,7 +41,7 @@ def limits_of(host: Members) -> Resources:
 
 
 def updated_limits(host: Members, old: Resources) -> Resources:
-    """Return the limits after an update, in which 0 leaves a member as it is: `MemorySwap` too."""
+    """Return the limits after an update, in which 0 leaves a field unchanged, including `MemorySwap`."""
     memory = _memory(host) or old.memory_bytes
     both = host.whole("MemorySwap") or memory_and_swap(old)
     if not memory and both > 0:
@@ -110,7 +110,7 @@ def tuning_of(host: Members) -> Tuning:
 
 
 def limit_warnings(host: Members, version: tuple[int, int]) -> list[str]:
-    """Return what is told of members that have no effect on any node."""
+    """Return warnings for fields that have no effect on any node."""
     warnings = [f"{name} is for Windows. It is discarded." for name in ("CpuCount", "CpuPercent") if host.whole(name)]
     if (host.whole("KernelMemory") and version < (1, 42)) or host.whole("KernelMemoryTCP"):
         warnings.append("A kernel memory limit is not supported. Limitation discarded.")

@@ -1,4 +1,4 @@
-"""Read the four members that mount something: `Binds`, `Mounts`, `Tmpfs`, and `Volumes` of the config."""
+"""Parse the four fields that define mounts: `Binds`, `Mounts`, `Tmpfs`, and the config's `Volumes`."""
 
 import posixpath
 
