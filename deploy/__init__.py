@@ -1,1 +1,1 @@
-"""How machines become clusters: the lab, virtual machines, packages, systemd units, clouds, examples."""
+"""Deployment: the lab, virtual machines, packages, systemd units, cloud providers and examples."""

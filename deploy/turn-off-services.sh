@@ -1,15 +1,15 @@
 #!/usr/bin/env bash
-# Turn off services that came with packages which were installed for pyswarm: for good, but for whoever turns them on again.
+# Disable services that came with packages installed for pyswarm. They stay off unless an administrator re-enables them.
 #
 #     deploy/turn-off-services.sh UNIT...     these
-#     deploy/turn-off-services.sh             the registry that release 7de8cba brought to every node, if nobody uses it
+#     deploy/turn-off-services.sh             the registry that release 7de8cba installed on every node, if it is unused
 #
-# That release installed the lab's packages on nodes too. The service of one of them, docker-registry, offers port 5000 to
-# the whole network from the next boot on. apt's history tells whether it came so: by that release's command, which named
-# the tests' kernel behind it. A registry with data, or with settings of its administrator, is left alone.
+# That release installed the lab's packages on nodes too. One of them, docker-registry, opens port 5000 to the whole network
+# from the next boot on. apt's history shows whether it came that way: that release's command lists the tests' kernel after
+# it. A registry that has data, or settings made by its administrator, is left alone.
 set -euo pipefail
 
-turned_off=/var/lib/pyswarm/services-turned-off # one a line: who turns one on again means it
+turned_off=/var/lib/pyswarm/services-turned-off # one per line; a service that is re-enabled later is left alone
 
 turn_off() {
   if command -v systemctl >/dev/null; then

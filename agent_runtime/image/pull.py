@@ -1,7 +1,7 @@
-"""Bring an image from its registry into the stores: blobs first, then layers; names belong to `store.py`.
+"""Pull an image from its registry into the stores: blobs first, then layers. `store.py` handles names.
 
-Every byte is checked against a digest before it counts: manifest, config, compressed layer, unpacked layer. What a pull
-that fails has finished stays for the next attempt.
+Everything is verified against a digest before use: manifest, config, compressed layer and unpacked layer. What a failed
+pull has completed is kept for the next attempt.
 """
 
 import asyncio
@@ -41,7 +41,7 @@ Progress = Callable[[pb.PullProgress], None]
 
 
 class KeyedLocks:
-    """A lock for each key, for as long as somebody holds or awaits it."""
+    """One lock per key, which exists as long as it is held or awaited."""
 
     def __init__(self) -> None:
         self._locks: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
@@ -55,7 +55,7 @@ class KeyedLocks:
 
 @dataclass(frozen=True)
 class _Coming:
-    """A layer on its way from a registry."""
+    """A layer being downloaded from a registry."""
 
     registry: str
     descriptor: Descriptor
@@ -65,9 +65,9 @@ class _Coming:
 
 
 class Puller:
-    """Fetches for all pulls of a daemon: two that want the same layer of one registry fetch it once.
+    """Downloads for all pulls of a daemon. Two pulls of the same layer from one registry fetch it once.
 
-    Of different registries both fetch it until one has it, so that a slow one holds up nobody but its own callers.
+    Pulls from different registries race until one has the layer, so that a slow registry delays only its own callers.
     """
 
     def __init__(
@@ -89,8 +89,8 @@ class Puller:
     async def pull(
         self, registry: Registry, wanted: ImageReference, progress: Progress, *, with_recipes: bool, platform: str = ""
     ) -> tuple[str, str]:
-        """Bring everything of an image, with its recipes if they are wanted; return its manifest's digest, and the one
-        that the reference stands for in the registry.
+        """Fetch a whole image, with its recipes if requested. Return its manifest's digest and the digest that the
+        reference resolves to in the registry.
 
         Raises NotFound, PermissionDenied, Unavailable, InvalidArgument, WrongDigest, ResourceExhausted.
         """
@@ -98,7 +98,8 @@ class Puller:
         digest, data = await self._find_manifest(registry, wanted, named, platform)
         index = b"" if named == data else named
         if index and not self._content.is_whole(digest_of(index)):
-            # Other nodes know the image by the index's digest, and need it to see that the manifest belongs to it.
+            # Other nodes know the image by the index's digest, and need the index to verify that the manifest belongs
+            # to it.
             await to_its_end(partial(self._content.put, index))
         if not self._is_complete(digest) or (with_recipes and not self._has_recipes(digest)):
             documents = await self._fetch_documents(registry, wanted, index, data)
@@ -110,7 +111,9 @@ class Puller:
     async def _find_manifest(
         self, registry: Registry, wanted: ImageReference, data: bytes, platform: str
     ) -> tuple[str, bytes]:
-        """Return (digest, bytes) of the manifest for a platform, from those that the reference stands for."""
+        """Return the digest and bytes of the manifest for a platform, given the document that the reference resolves
+        to.
+        """
         if wanted.digest:
             _check(data, wanted.digest, str(wanted))
         document = read_json(data, f"the manifest of {wanted}")
@@ -167,7 +170,7 @@ class Puller:
                             await self._extract(registry, coming, publish)
                         if position:
                             await are_there[position - 1].wait()
-                        # Whoever cancels it clears away what it leaves.
+                        # On cancellation, the cleanup below removes what this leaves.
                         await to_its_end(partial(half.settle, diff_id, chain, chains[:position]), takes_long=True)
                     finally:
                         await to_its_end(half.erase, takes_long=True)
@@ -186,7 +189,7 @@ class Puller:
                 for position, descriptor in enumerate(descriptors):
                     group.create_task(layer(position), name=f"layer-{_short(descriptor)}")
         except BaseExceptionGroup as failures:
-            # Callers know one error, not a group: the first is why the others were cancelled.
+            # Callers expect one error, not a group. The first one is why the others were cancelled.
             raise first_of(failures) from failures
 
     async def _extract(self, registry: Registry, coming: _Coming, progress: Progress) -> None:
@@ -205,21 +208,21 @@ class Puller:
                 report_bytes(count)
                 yield chunk
 
-        # Equal layers of different stacks come in the same archive, which may be in one stack twice.
+        # Identical layers of different stacks share one archive, which may also occur twice in one stack.
         async with self._fetching[f"{coming.registry} {descriptor.digest}"]:
             while True:
                 if not self._content.has(descriptor.digest):
                     await self._content.write(descriptor.digest, descriptor.size, counted(), coming.growing)
                 async with self._unpacking[descriptor.digest]:
                     if not self._content.has(descriptor.digest):
-                        continue  # who had it from another registry at the same moment has used it up
+                        continue  # a concurrent pull from another registry has consumed the blob
                     coming.growing.lies_in(blob)
                     coming.growing.has(blob.stat().st_size, is_whole=True)
                     progress(pb.PullProgress(status="Extracting", layer=name))
                     try:
                         await to_its_end(partial(coming.half.extract, blob, coming.diff_id), takes_long=True)
                     except (BadLayer, WrongDigest):
-                        # It may be this disk's fault: the next attempt fetches it anew.
+                        # The local disk may be at fault, so the next attempt downloads it again.
                         self._content.remove(descriptor.digest)
                         raise
                     # The unpacked layer is what is used from here on.
@@ -238,7 +241,7 @@ def _check(data: bytes, digest: str, what: str) -> None:
 
 
 def first_of(failures: BaseExceptionGroup[BaseException]) -> BaseException:
-    """Return the error that began it."""
+    """Return the first error of a possibly nested group."""
     error: BaseException = failures
     while isinstance(error, BaseExceptionGroup):
         error = error.exceptions[0]

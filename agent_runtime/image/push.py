@@ -1,11 +1,11 @@
-"""Bring an image into a registry: blobs that it lacks, then the manifest.
+"""Push an image to a registry: the blobs that it lacks, then the manifest.
 
-An image that was pulled goes with its own manifest, so that its digest stays: what the registry lacks comes from a
-repository beside it, or straight through from where the image was pulled. Only a layer that cannot be had there, or was
-never compressed, is packed anew from its recipe; that makes another manifest of the image, and another digest.
+A pulled image is pushed with its original manifest, so that it keeps its digest. Missing blobs are mounted from another
+repository of the registry, or relayed from where the image was pulled. Only a layer that is unavailable there, or was
+never compressed, is recompressed from its recipe; that gives the image a new manifest and digest.
 
-An image that was built here has no digest to keep. Its layers are looked for as any image here has them in registries,
-and otherwise packed, which is faster than fetching them.
+A locally built image has no digest to preserve. Its layers are looked up as any local image has them in registries, and
+otherwise compressed, which is faster than fetching them.
 """
 
 import asyncio
@@ -32,24 +32,24 @@ from pyswarm.proto.v1 import runtime_pb2 as pb
 
 LAYERS_AT_ONCE = 5
 REPOSITORIES_MAX = 5
-"""So many others that have an image's blobs are asked for them."""
+"""Maximum number of other repositories to try for an image's blobs."""
 PACKINGS_MAX = 3
-"""So many other blobs of a layer are looked for."""
+"""Maximum number of alternative blobs to try for a layer."""
 _GZIP_LEVEL = 2
-"""Of ISA-L's 0 to 3. It never changes: equal layers would get two digests."""
+"""On ISA-L's scale of 0 to 3. It must never change, or identical layers would get different digests."""
 _ZSTD_LEVEL = 3
 
 Report = Callable[[pb.PushProgress], None]
 
 
 class Connect(Protocol):
-    """Gives a repository to speak to, with the node's login there."""
+    """Opens a client for a repository, with the node's login."""
 
     def __call__(self, wanted: ImageReference, *, reads: Iterable[str] = ()) -> Awaitable[Registry]: ...
 
 
 class Layer(Struct, frozen=True):
-    """`blob` is what the image's manifest says of it, `others` what those of other images do."""
+    """`blob` is the layer's descriptor in this image's manifest; `others` are its descriptors in other images."""
 
     blob: Descriptor
     diff_id: str
@@ -66,12 +66,12 @@ class Layer(Struct, frozen=True):
 
     @property
     def is_foreign(self) -> bool:
-        """Whether its licence forbids to upload it: it is to be had elsewhere."""
+        """Whether its licence forbids uploading it, so that it must be downloaded from elsewhere."""
         return "nondistributable" in self.blob.media_type or "foreign" in self.blob.media_type
 
 
 class Pushed(Struct, frozen=True):
-    """What a tag stands for in its registry now. `former`: the digest by which the image was known before."""
+    """What a tag now resolves to in its registry. `former` is the image's digest before the push."""
 
     tag: str
     digest: str
@@ -86,10 +86,9 @@ class Pusher:
         self._connect = connect
 
     async def push(self, target: ImageReference, image: str, compression: str, report: Report) -> bytes:
-        """Push the image of a manifest by its digest; return the manifest that the registry has of it now.
+        """Push the image with the manifest digest `image`, and return the manifest that the registry now has.
 
-        Raises PermissionDenied, Unavailable; NotFound for a layer that an earlier version has unpacked, if it cannot be
-        had elsewhere.
+        Raises PermissionDenied, Unavailable; NotFound for a layer without a recipe that is not available elsewhere.
         """
         data = self._known.manifest_of(image)
         manifest, facts = read_manifest(data, str(target)), self._known.facts(image)
@@ -102,7 +101,7 @@ class Pusher:
         named = [each for each in self._known.repositories(wanted, by_any_name=True) if each.name != target.name]
         beside = [each.repository for each in named if each.registry == target.registry][:REPOSITORIES_MAX]
         if not self._known.has_recipes(image):
-            elsewhere = named[:REPOSITORIES_MAX]  # the version that pulled it has not noted from where
+            elsewhere = named[:REPOSITORIES_MAX]  # the version that pulled it did not record the origin
         elif all(layer.is_packed for layer in stack):
             known = self._known.repositories(facts.blobs, by_any_name=False)
             elsewhere = [each for each in known if each.name != target.name][:REPOSITORIES_MAX]
@@ -162,7 +161,7 @@ class Pusher:
         beside: list[str],
         tell: Callable[..., None],
     ) -> bool:
-        """Whether the registry has a blob, by now."""
+        """Find a blob in the registry, mount it or relay it. Return whether the registry now has it."""
         digest = blob.digest
         if await upload.has(digest):
             tell("Layer already exists")
@@ -179,7 +178,7 @@ class Pusher:
             except (NotFound, PermissionDenied):
                 continue
             except Unavailable:
-                # It is not asked for the other layers: each would wait as long.
+                # Skip this source for the other layers too: each would wait just as long.
                 if reference in elsewhere:
                     elsewhere.remove(reference)
                 continue
@@ -188,7 +187,8 @@ class Pusher:
         return False
 
     async def _pack(self, upload: Upload, layer: Layer, compression: str, tell: Callable[..., None]) -> Descriptor:
-        self._layers.recipes.sizes(layer.diff_id)  # before anything is begun: an earlier version has kept none
+        # Fail before the upload starts if an earlier version stored no recipe.
+        self._layers.recipes.sizes(layer.diff_id)
         packed = _Packed()
         archive = partial(self._layers.archive, layer.chain, layer.diff_id)
         await upload.blob(
@@ -199,7 +199,7 @@ class Pusher:
 
 
 class _Packed:
-    """What is known of a blob once it was read."""
+    """Computes a blob's digest and size while it is streamed."""
 
     digest = ""
     size = 0
@@ -217,7 +217,7 @@ class _Packed:
 
 
 def _relayed(origin: Registry, blob: Descriptor, tell: Callable[..., None]) -> AsyncIterator[bytes]:
-    """Yield a blob as another registry has it. Whoever takes it checks its digest."""
+    """Yield a blob from another registry. The receiving registry verifies its digest."""
     return _told(origin.blob(blob), tell)
 
 
@@ -230,7 +230,7 @@ async def _told(pieces: AsyncIterator[bytes], tell: Callable[..., None]) -> Asyn
 
 
 def _compressed(archive: Iterable[bytes], compression: str) -> Generator[bytes]:
-    """Yield an archive as registries keep it, in pieces of some size."""
+    """Yield an archive compressed for a registry, in large chunks."""
     from isal import isal_zlib
 
     packer = (
@@ -240,7 +240,7 @@ def _compressed(archive: Iterable[bytes], compression: str) -> Generator[bytes]:
     )
 
     def parts() -> Generator[bytes]:
-        # Each call lets other threads in, and waits for them: headers of 512 bytes are not worth one.
+        # Each call releases the GIL and must reacquire it, which is too expensive for 512-byte headers.
         for piece in gathered(archive):
             yield packer.compress(piece)
         yield packer.flush()

@@ -1,8 +1,10 @@
-"""A layer's recipe: all of its archive but the files' contents, which are in the unpacked layer. From both the archive
-comes back to the byte, so that images can be pushed and saved although their archives are not kept.
+"""Tar-split metadata ("recipes"): everything in a layer's archive except the file contents.
 
-A recipe is one zstd file for each diff id. It is a row of records: bytes as they were, then a stretch of a file of the
-layer. Its last frame, which decompressors skip, has the sizes of the archive and of the files in it. `recording.py`
+Together with the unpacked layer, a recipe reproduces the archive byte for byte, so images can be pushed and saved
+although their archives are not stored.
+
+A recipe is one zstd file per diff id. It is a sequence of records: literal bytes, then an extent of a file in the
+layer. Its last frame, which decompressors skip, holds the sizes of the archive and of its files. `tar_split_writer.py`
 writes it.
 """
 
@@ -25,9 +27,11 @@ from pyswarm.agent_runtime.kernel.syscalls import openat2
 from pyswarm.proto.errors import NotFound
 
 RECORD = struct.Struct("<IIQQ")
-"""Bytes as they were, bytes of the file's name, where in the file, how much of it. A record may have no file."""
+"""Length of the literal bytes, length of the file name, offset in the file, and extent size. A record may
+have no file.
+"""
 SIZES = struct.Struct("<IIQQ")
-"""A frame that zstd skips: its mark, the length of what follows, the archive's size, and the size of all files."""
+"""A skippable zstd frame: its magic number, its length, the archive's size, and the total size of the files."""
 SKIPPED = 0x184D2A50
 PIECE_BYTES = 1 << 20
 
@@ -42,7 +46,7 @@ class RecipeStore:
     def __init__(self, directory: Path) -> None:
         self._directory = directory
         directory.mkdir(parents=True, exist_ok=True, mode=0o700)
-        # What a killed pull left.
+        # Left by interrupted pulls.
         for path in directory.glob(".new-*"):
             path.unlink()
 
@@ -53,7 +57,7 @@ class RecipeStore:
         return self.path(diff_id).exists()
 
     def new(self) -> Path:
-        """Return where to write a recipe until its layer is known to be right."""
+        """Return a temporary path for a recipe whose layer is not yet verified."""
         return self._directory / f".new-{os.urandom(8).hex()}"
 
     def remove(self, diff_id: str) -> None:
@@ -82,8 +86,8 @@ class RecipeStore:
     def archive(self, diff_id: str, layer: Path) -> Iterator[bytes]:
         """Yield the archive from which `layer` was unpacked. Blocks: call it in a thread.
 
-        Whoever takes it has to hash it: files may have been damaged. Raises NotFound without a recipe, WrongDigest when
-        something is missing.
+        The caller must hash it, since files may be corrupt. Raises NotFound without a recipe, and WrongDigest if data
+        is missing.
         """
         with self._opened(diff_id) as file:
             directory = os.open(layer, os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
@@ -120,7 +124,7 @@ def _stretch(layer: int, name: bytes, offset: int, size: int) -> Iterator[bytes]
 
 
 def open_file(layer: int, name: str) -> int:
-    """Open a regular file of an unpacked layer, which is reached without any link. Raises OSError."""
+    """Open a regular file of an unpacked layer without following any symlink. Raises OSError."""
     flags = os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC
     file = openat2(layer, name, flags, resolve=n.RESOLVE_BENEATH | n.RESOLVE_NO_SYMLINKS)
     if not stat.S_ISREG(os.fstat(file).st_mode):

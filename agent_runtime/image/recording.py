@@ -1,4 +1,4 @@
-"""Write a layer's recipe while its archive is unpacked. What a recipe is, `recipe.py` says."""
+"""Write a layer's recipe (tar-split metadata) while its archive is unpacked. `tar_split.py` describes the format."""
 
 import os
 import tarfile
@@ -17,7 +17,7 @@ _PLAIN_BYTES_MAX = 1 << 20
 
 
 class _Stretch(NamedTuple):
-    """From `start` on the archive has `size` bytes of a file of the layer, from `offset` in it on."""
+    """At position `start` the archive has `size` bytes of a layer's file, beginning at `offset` in that file."""
 
     start: int
     size: int
@@ -26,20 +26,21 @@ class _Stretch(NamedTuple):
 
 
 class Recorder:
-    """Writes a recipe while the archive is read: `feed` gets its bytes in order, earlier than anybody knows what they
-    are; `stretch` and `plain` say so before the next entry."""
+    """Writes a recipe while the archive is read. `feed` receives its bytes in order, before it is known what they are;
+    `extent` and `plain` classify them before the next entry.
+    """
 
     def __init__(self, out: IO[bytes]) -> None:
         self.is_spoiled = False
-        """A file was replaced that the recipe names: see `record_anew`."""
+        """Set when a file that the recipe refers to was replaced: see `rebuild_recipe`."""
         self._file = out
         self._out = zstandard.ZstdCompressor(level=_LEVEL).stream_writer(out, closefd=False)
         self._waiting = bytearray()
-        """What came and is not known yet, and where in the archive it begins."""
+        """Bytes not classified yet. `_start` is their position in the archive."""
         self._start = 0
         self._stretches: deque[_Stretch] = deque()
         self._left = 0
-        """Of the stretch that is passed by."""
+        """Remaining bytes of the extent being skipped."""
         self._plain = bytearray()
         self._plain_until = 0
         self._contents = 0
@@ -55,7 +56,7 @@ class Recorder:
             self._sort()
 
     def plain(self, until: int) -> None:
-        """What comes before this place in the archive, and is in no stretch, belongs into the recipe itself."""
+        """Mark everything before `until` that is not in an extent as literal bytes of the recipe."""
         self._plain_until = max(self._plain_until, until)
         self._sort()
 
@@ -66,14 +67,14 @@ class Recorder:
             self.plain(start)
 
     def finish(self) -> None:
-        """Take what is left of the archive, and end the recipe."""
+        """Record the rest of the archive and finish the recipe."""
         self.plain(self._start + len(self._waiting))
         self._write(b"", 0, 0)
         self._out.close()  # type: ignore[no-untyped-call]
         self._file.write(SIZES.pack(SKIPPED, 16, self._start, self._contents))
 
     def _sort(self) -> None:
-        """Take of what waits all that is known."""
+        """Process the pending bytes that have been classified."""
         while True:
             ends = self._plain_until
             if self._stretches:
@@ -102,8 +103,9 @@ class Recorder:
 
 
 def record_anew(stream: IO[bytes], layer: int, out: IO[bytes]) -> None:
-    """Write the recipe of an archive of which entries were replaced by later ones: what the layer does not have by the
-    name of its entry belongs into the recipe itself."""
+    """Write the recipe of an archive in which later entries replaced earlier ones. Content that the layer does not have
+    under the entry's name is stored in the recipe itself.
+    """
     recorder = Recorder(out)
     watched = Watched(stream, recorder.feed)
     with opened_tar(watched) as tar:

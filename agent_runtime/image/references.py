@@ -1,7 +1,7 @@
-"""Which names point to which image: one small file, replaced whole, so that a change has happened or has not.
+"""Mapping from image names to manifest digests, stored in one small file that is replaced atomically.
 
-Names point to manifests by digest. An image that lost its last name to another stays under a name of its own that
-nobody typed, until it is removed: a container may still run from it.
+An image that loses its last name to another image stays under an internal placeholder name until it is removed, because
+a container may still be running from it.
 """
 
 import json
@@ -22,13 +22,13 @@ _NAMELESS = "<none>@"
 
 class References:
     def __init__(self, file: Path, is_complete: Callable[[str], bool]) -> None:
-        """Read `file`. Images of which something is lost are forgotten: they will be pulled anew."""
+        """Read `file`. Incomplete images are dropped, so that they are pulled again."""
         self._file = file
         stored: dict[str, str] = json.loads(file.read_text()) if file.exists() else {}
         lost = {digest for digest in set(stored.values()) if not is_complete(digest)}
         self._digests = {name: digest for name, digest in stored.items() if digest not in lost}
         for digest in sorted(lost):
-            log.warning("an image has lost its content and is forgotten", digest=digest)
+            log.warning("dropping an image whose content is missing or damaged", digest=digest)
         self.origins = Origins(file.with_name("origins.json"), self.digests())
 
     def get(self, name: str) -> str | None:
@@ -39,7 +39,7 @@ class References:
         return set(self._digests.values())
 
     def by_digest(self) -> dict[str, list[str]]:
-        """Return every image there is with the names people gave it."""
+        """Return every image with its names, placeholders excluded."""
         found: dict[str, list[str]] = {digest: [] for digest in self._digests.values()}
         for name, digest in self._digests.items():
             if not name.startswith(_NAMELESS):
@@ -47,7 +47,7 @@ class References:
         return found
 
     def names(self, digest: str) -> tuple[str, ...]:
-        """Return the names people gave an image."""
+        """Return an image's names, placeholders excluded."""
         return tuple(sorted(n for n, d in self._digests.items() if d == digest and not n.startswith(_NAMELESS)))
 
     def pinned(self, name: str) -> tuple[str, ...]:
@@ -59,7 +59,7 @@ class References:
         return tuple(sorted(name for name in self._digests if name.startswith(f"{repository}:") and "@" not in name))
 
     def point(self, names: Iterable[str], digest: str, *, for_a_task: bool = False) -> None:
-        """Let names point to an image, away from those they pointed to; every image is kept, with a name or without."""
+        """Point names at an image. The images that they pointed to before are kept, with or without a name."""
         is_copy = for_a_task and (digest not in self._digests.values() or self.origins.of(digest).is_copy)
         self.origins.came(digest, is_copy=is_copy)
         given = dict.fromkeys(names, digest)
@@ -70,8 +70,9 @@ class References:
             self.origins.tagged(digest, SYSTEM_CLOCK.now())
 
     def untag(self, names: Iterable[str]) -> None:
-        """Forget names; an image that loses its last one is kept without. What a repository calls it by digest
-        goes with its last name there."""
+        """Remove names; an image that loses its last one is kept without a name. Its REPOSITORY@DIGEST is removed with
+        its last name in that repository.
+        """
         gone = set(names)
         images = {self._digests[name] for name in gone if name in self._digests}
         wanted = {n: d for n, d in self._digests.items() if n not in gone} | {_NAMELESS + d: d for d in self.digests()}
@@ -81,9 +82,10 @@ class References:
             self.origins.keep_only(image, (n for n in self.origins.of(image).digests if n.partition("@")[0] in left))
 
     def forget(self, digests: Iterable[str]) -> None:
-        """Forget images with all their names. Raises ResourceExhausted when that cannot be written down.
+        """Drop images with all their names. Raises ResourceExhausted if that cannot be written.
 
-        They are forgotten all the same: `write` says so once there is room, and who starts without their content does.
+        They are dropped from memory regardless. `write` persists that once there is space, and a daemon that starts
+        without their content drops them too.
         """
         gone = set(digests)
         self._digests = {n: d for n, d in self._digests.items() if d not in gone}
@@ -92,7 +94,7 @@ class References:
         self.write()
 
     def write(self) -> None:
-        """Write down what is known. Raises ResourceExhausted."""
+        """Persist the current mapping. Raises ResourceExhausted."""
         self._write(self._digests)
 
     def _replace(self, wanted: dict[str, str]) -> None:

@@ -1,8 +1,8 @@
-"""Speak to a registry: the OCI distribution protocol, with the node's login or without one. `upload.py` has the half of
-it by which images are pushed.
+"""Registry client for the OCI distribution protocol, with the node's login or anonymously.
 
-Nothing it says is believed but by digest. How it is reached, `web.py` knows.
-Plain HTTP is used for loopback addresses and those the administrator allowed; everything else is HTTPS.
+`upload.py` has the push half of the protocol, and `transport.py` the HTTP transport. Responses are only trusted once
+verified by digest. Plain HTTP is used for loopback addresses and those that the administrator allows; everything else
+uses HTTPS.
 """
 
 import asyncio
@@ -33,11 +33,11 @@ _PASSING = {429, 500, 502, 503, 504}
 _BROKEN = (aiohttp.ClientError, TimeoutError)
 _HUB = {"docker.io": "registry-1.docker.io"}
 _CLIENT = "pyswarm"
-"""What those who give out tokens are told that we are."""
+"""The client_id sent to token servers."""
 
 
 def _tell_nobody(_: str) -> None:
-    """Take what nobody looks at."""
+    """Default status callback, which does nothing."""
 
 
 class Registry:
@@ -52,8 +52,9 @@ class Registry:
         tell: Tell = _tell_nobody,
         reads: Sequence[str] = (),
     ) -> None:
-        """`tell` takes what there is to say while nothing comes. `reads`: other repositories there that tokens must be
-        good for."""
+        """`on_status` receives status lines while a request waits. `reads` are other repositories that tokens must also
+        cover.
+        """
         self._reference = reference
         self._web = web
         self._host = _HUB.get(reference.registry, reference.registry)
@@ -75,7 +76,7 @@ class Registry:
             await self._session.close()
 
     async def check_login(self) -> None:
-        """Raise PermissionDenied if the registry does not take the login; NotFound, Unavailable."""
+        """Raise PermissionDenied if the registry rejects the login; also NotFound, Unavailable."""
         try:
             async with self.ask("GET", "", "its API", Retries()):
                 return
@@ -102,7 +103,9 @@ class Registry:
             return data
 
     async def look_for_manifest(self, digest: str) -> None:
-        """Raise NotFound, PermissionDenied or Unavailable unless it is there. Docker Hub counts this as no pull."""
+        """Raise NotFound, PermissionDenied or Unavailable unless it exists. Docker Hub does not count this
+        as a pull.
+        """
         path = f"{self._reference.repository}/manifests/{digest}"
         async with self.ask("HEAD", path, str(self._reference), Retries(), headers={"Accept": ACCEPT}):
             return
@@ -116,14 +119,14 @@ class Registry:
                 raise self._unreachable(error) from error
 
     async def blob(self, descriptor: Descriptor) -> AsyncIterator[bytes]:
-        """Yield a blob's bytes, unverified; a connection that breaks is taken up again where it was."""
+        """Yield a blob's bytes, unverified. A broken download is resumed where it stopped."""
         received, retries = 0, Retries()
         path = f"{self._reference.repository}/blobs/{descriptor.digest}"
         what = f"blob {descriptor.digest[:19]}… of {self._reference}"
         while True:
             headers = {"Range": f"bytes={received}-"} if received else {}
             async with self.ask("GET", path, what, retries, headers=headers) as answer:
-                # A registry that does not know ranges sends again what we have.
+                # A registry without range support resends what was already received.
                 to_skip = received if answer.status != 206 else 0
                 try:
                     async for chunk in _chunks(answer):
@@ -152,16 +155,16 @@ class Registry:
         body: Callable[[], Body] | None = None,
         good: Sequence[int] = (200, 206),
     ) -> AsyncIterator[aiohttp.ClientResponse]:
-        """Yield a good answer, after answering one challenge for a token and retrying what passes.
+        """Yield a successful response, answering one authentication challenge and retrying transient failures.
 
-        `place` is below the API's, or an address that the registry gave; `body` makes what is sent, anew for each
+        `path` is relative to the API root, or a URL that the registry returned. `body` creates the body for each
         attempt.
         """
         has_fresh_token = False
         address = str(URL(f"{self._base}/", encoded=True).join(URL(place, encoded=True)))
         is_ours = address.startswith(f"{self._base}/")
         self._web.check_transport(URL(self._base), URL(address, encoded=True))
-        headers = {"Accept": "*/*", "Accept-Encoding": "identity", **headers}  # digests are of the bytes as kept
+        headers = {"Accept": "*/*", "Accept-Encoding": "identity", **headers}  # digests cover the stored bytes
         while True:
             assert self._session is not None, "the registry is a context manager"
             await self._web.silence.end(self._host, self._tell)
@@ -191,7 +194,7 @@ class Registry:
                         except Unavailable as error:
                             if isinstance(error.__cause__, NoAnswer):
                                 raise
-                            refused = error  # who gives out tokens fails in passing, too
+                            refused = error  # token servers have transient failures too
                     elif response.status not in _PASSING:
                         raise refused
                     elif self._is_to_be_silent(response, retries):
@@ -205,12 +208,14 @@ class Registry:
                 ) from error
             except _BROKEN as error:
                 if answered:
-                    raise  # it belongs to who reads the answer
+                    raise  # the error belongs to the caller that reads the response
                 refused = self._unreachable(error)
             await retries.wait_after(refused)
 
     def _is_to_be_silent(self, response: aiohttp.ClientResponse, retries: Retries) -> bool:
-        """Whether a registry said when it wants to be asked again: everybody on this node waits until then."""
+        """Return whether the response has a Retry-After. If so, all requests from this node to the registry wait until
+        then.
+        """
         seconds = seconds_until_welcome(response.headers)
         if seconds is None:
             return False
@@ -219,7 +224,7 @@ class Registry:
         return True
 
     async def _authorize(self, challenges: Sequence[Challenge]) -> str:
-        """Return what the next request has to show: a token, or the login itself."""
+        """Return the Authorization header for the next request: a token, or the login itself."""
         takes_password = self._login.password and any(each.scheme == "basic" for each in challenges)
         for challenge in challenges:
             realm = challenge.parameters.get("realm", "")
@@ -242,7 +247,7 @@ class Registry:
         scopes = [each for each in (scope, *(f"repository:{name}:pull" for name in self._reads)) if each]
         method, address, form, authorization = "GET", realm, None, ""
         if self._login.identity_token:
-            # OAuth2, as Docker's registry documents it: who logged in through a browser has no password.
+            # OAuth2, as Docker's registry documents it: a user who logged in through a browser has no password.
             method, form = "POST", {"grant_type": "refresh_token", "client_id": _CLIENT, "service": service}
             form |= {"scope": " ".join(scopes), "refresh_token": self._login.identity_token}
         else:
@@ -298,7 +303,7 @@ class Registry:
 
 
 async def _chunks(answer: aiohttp.ClientResponse) -> AsyncIterator[bytes]:
-    """Yield a body in pieces. Raises TimeoutError when it stalls or only trickles."""
+    """Yield a body in chunks. Raises TimeoutError if it stalls or only trickles."""
     now = asyncio.get_running_loop().time
     waited_seconds, received = 0.0, 0
     while True:
@@ -326,7 +331,7 @@ async def _read(answer: aiohttp.ClientResponse, limit: int) -> bytes:
 
 
 async def _reason(answer: aiohttp.ClientResponse) -> str:
-    """Return what a registry says of its refusal, as the protocol has it; "" if it says nothing of the kind."""
+    """Return the message in a registry's error response, or "" if it has none in the protocol's format."""
     with suppress(*_BROKEN, InvalidArgument, AttributeError, IndexError, KeyError, TypeError):
         first = read_json(await _read(answer, REASON_BYTES_MAX), "a refusal")["errors"][0]
         said = str(first.get("message") or first.get("code") or "")

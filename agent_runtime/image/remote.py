@@ -1,4 +1,4 @@
-"""What a registry has, without pulling it: the tags of a repository, and the platforms of an image."""
+"""Query a registry without pulling: the tags of a repository, and the platforms of an image."""
 
 from collections.abc import Mapping
 from typing import Any

@@ -1,4 +1,4 @@
-"""When a request to a registry is made again: after what passes, and not before the registry wants to be asked."""
+"""Retry policy for registry requests: back off after transient failures, and honour Retry-After."""
 
 import asyncio
 from collections.abc import Callable, Mapping
@@ -12,17 +12,19 @@ from pyswarm.proto.errors import SwarmError, Unavailable
 RETRY = Backoff(first_seconds=0.2, cap_seconds=2.0)
 ATTEMPTS = 5
 GIVE_UP_SECONDS = 10.0
-"""How long after its first failure a request is tried again while nothing of its answer comes."""
+"""How long after its first failure a request is retried while no data arrives."""
 AMPLE_BYTES = 8 * 1024 * 1024
-"""So much of a blob makes up for the failures before it."""
+"""Receiving this much of a blob resets the count of failures."""
 BUSY_SECONDS_MAX = 300.0
-"""How long a request waits in all for a registry that says when to come back."""
+"""Total time that a request waits for a registry that sends Retry-After."""
 
 Tell = Callable[[str], None]
 
 
 def seconds_until_welcome(headers: Mapping[str, str]) -> float | None:
-    """Return what `Retry-After` says, in seconds or as a date by the registry's own clock; None if it says nothing."""
+    """Parse `Retry-After`, given in seconds or as a date on the registry's clock. Return None if it is missing or
+    invalid.
+    """
     said = headers.get("Retry-After", "").strip()
     if said.isdecimal() and len(said) < 10:
         return float(said)
@@ -37,7 +39,9 @@ def _moment(text: str) -> datetime:
 
 
 class Silence:
-    """Until when each registry wants to hear nothing from this node: who asks earlier may have to wait longer."""
+    """The time until which this node must not contact each registry. An earlier request could prolong the
+    rate limit.
+    """
 
     def __init__(self) -> None:
         self._until: dict[str, float] = {}
@@ -54,7 +58,7 @@ class Silence:
 
 
 class Retries:
-    """How often a request that fails in passing is made again: a few times, within a bounded time."""
+    """Retry budget of one request: a few attempts within a bounded time."""
 
     def __init__(self) -> None:
         self._attempt = 0
@@ -63,14 +67,14 @@ class Retries:
         self._kept_silent = 0.0
 
     def note_progress(self, count: int) -> None:
-        """Forget how long it fails, and how often once much has come: a registry could bring one byte each time."""
+        """Reset the deadline. Reset the attempts only after ample data: a registry could send one byte per attempt."""
         self._deadline = None
         self._brought += count
         if self._brought >= AMPLE_BYTES:
             self._attempt = self._brought = 0
 
     def note_silence(self, host: str, seconds: float) -> None:
-        """Take it that the request has to wait. Raises Unavailable when that is too long."""
+        """Account for a Retry-After wait. Raises Unavailable if the total is too long."""
         self._kept_silent += seconds
         self._deadline = None
         if self._kept_silent > BUSY_SECONDS_MAX:
@@ -80,10 +84,10 @@ class Retries:
             )
 
     async def wait_after(self, error: SwarmError) -> None:
-        """Wait before the next attempt, or raise `error` when there shall be none."""
+        """Wait before the next attempt, or raise `error` if the budget is used up."""
         now = asyncio.get_running_loop().time()
         if self._deadline is None:
-            # From the first failure, not from the last byte: a silence may have taken longer to be noticed.
+            # Count from the first failure, not from the last byte: a stall may have taken longer to detect.
             self._deadline = now + GIVE_UP_SECONDS
         self._attempt += 1
         delay = RETRY.delay_seconds(self._attempt, SYSTEM_ENTROPY.uniform(0, 1))

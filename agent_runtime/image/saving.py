@@ -1,7 +1,7 @@
-"""What an archive of saved images consists of (pure): one that old and new readers take, `docker load` and OCI tools.
+"""Layout of an `image save` archive, readable by old and new versions of `docker load` and by OCI tools. Pure.
 
-It is an OCI layout with Docker's `manifest.json` beside it. Layers are plain tars under their diff ids: each is in it
-once, and its size is known before it is put together.
+It is an OCI layout with Docker's `manifest.json` beside it. Layers are plain tars named by diff id: each occurs once,
+and its size is known before it is reassembled.
 """
 
 import tarfile
@@ -86,7 +86,7 @@ def manifest_of(config: str, config_size: int, layers: Sequence[tuple[str, int, 
 
 
 def head_of(file: File) -> bytes:
-    """Return what stands before a file in the archive. Equal images give equal archives: no time is in it."""
+    """Return a file's tar header. It has no timestamp, so identical images give identical archives."""
     entry = tarfile.TarInfo(file.name)
     entry.size, entry.mode = file.size, 0o644
     return entry.tobuf(tarfile.PAX_FORMAT, "utf-8")

@@ -1,8 +1,8 @@
-"""The images of this node: pull, load, list, remove. What `container` sees of images.
+"""The node's image store: pull, load, list, push and remove. This is the interface that `container` uses.
 
-An image is known by the digest of its config (its id); names point to manifests (`references.py`). A pull or load first
-brings blobs and layers, and only then the name: killed at any moment, it leaves at most blobs and layers that the next
-removal, or the next addition that finds the disk full, clears away.
+An image's id is the digest of its config; names point to manifests (`references.py`). A pull or load writes blobs and
+layers first and the name last. If it is killed at any point, it leaves at most unreferenced blobs and layers, which the
+next removal collects, as does the next addition that finds the disk full.
 """
 
 import asyncio
@@ -43,7 +43,7 @@ log = get_logger(__name__)
 
 
 class ImageStore:
-    """One per daemon; its methods may run side by side."""
+    """One per daemon. Its methods may run concurrently."""
 
     def __init__(self, directory: Path, *, web: Web | None = None, logins: Path | None = None) -> None:
         """`logins`: the file with the node's logins at registries."""
@@ -73,7 +73,7 @@ class ImageStore:
 
     @cached_property
     def exchange(self) -> "Exchange":
-        """What other nodes are given, and taken from."""
+        """Peer-to-peer transfer of images to and from other nodes."""
         from pyswarm.agent_runtime.image.exchange import Exchange
 
         return Exchange(self._content, self._layers, self._known, self._puller.arrivals, self._uncollected)
@@ -124,10 +124,10 @@ class ImageStore:
         login: pb.RegistryLogin | None = None,
         platform: str = "",
     ) -> LocalImage:
-        """Make an image present and return it. `with_recipes`: fetch it again if only its recipes are missing, which
-        nobody needs to run it.
+        """Make an image present and return it. With `with_recipes`, fetch it again if only its recipes are missing,
+        which are not needed to run it.
 
-        Asks the registry which image a tag means now; one pinned by its digest that is here needs no registry. Raises
+        A tag is always resolved at the registry; a local image that is pinned by digest needs no registry. Raises
         InvalidReference, NotFound, PermissionDenied, Unavailable, WrongDigest, ResourceExhausted, BadLayer.
         """
         wanted = parse_reference(reference)
@@ -166,8 +166,9 @@ class ImageStore:
             return self._known.image(digest)
 
     async def fetch(self, reference: str, progress: Progress, login: pb.RegistryLogin, platform: str) -> LocalImage:
-        """Pull an image without keeping it: the name stays with the one that this node can run. It is there until the
-        next collection. Raises as `pull` does."""
+        """Pull an image without naming it, so that the name stays with the image that this node can run. The image
+        lasts until the next garbage collection. Raises as `pull` does.
+        """
         wanted = parse_reference(reference)
         async with self._addition(), await self._registry(wanted, login=login) as registry:
             digest, _ = await self._puller.pull(registry, wanted, progress, with_recipes=True, platform=platform)
@@ -248,9 +249,9 @@ class ImageStore:
         compression: str = "gzip",
         login: pb.RegistryLogin | None = None,
     ) -> list[Pushed]:
-        """Bring an image into the registry that its name says, or all images of a repository.
+        """Push an image, or all images of a repository, to the registry in its name.
 
-        The name stands for what the registry has of it from then on. Raises InvalidReference, NotFound,
+        Afterwards the name points to the manifest that the registry has. Raises InvalidReference, NotFound,
         PermissionDenied, Unavailable, WrongDigest.
         """
         reference = parse_reference(wanted)
@@ -296,19 +297,19 @@ class ImageStore:
 
     @asynccontextmanager
     async def _addition(self) -> AsyncIterator[None]:
-        """Keep what is not named yet from being collected."""
+        """Protect content that has no name yet from garbage collection."""
         async with self._uncollected():
             try:
                 yield
             except (ResourceExhausted, asyncio.CancelledError):
-                # What failed additions have finished waits for the next attempt, but not when others need the room, or
-                # when somebody does not want it any more.
+                # What a failed addition has completed is normally kept for the next attempt, but not when the disk is
+                # full or the caller has cancelled.
                 self._has_garbage = True
                 raise
 
     @asynccontextmanager
     async def _uncollected(self) -> AsyncIterator[None]:
-        """Have nothing collected meanwhile; the last to end collects what had to wait."""
+        """Pause garbage collection. The last holder to exit runs any collection that was postponed."""
         async with self._collecting:
             self._adding += 1
         try:
@@ -320,8 +321,9 @@ class ImageStore:
     # Removing
 
     def spare(self, in_use: Callable[[], Iterable[str]]) -> None:
-        """Delete none of the layers that `in_use` returns, by their directories, whatever becomes of their images: one
-        that is damaged is forgotten, and a container may still run from it."""
+        """Never delete the layer directories that `in_use` returns, whatever happens to their images: a damaged image
+        is dropped, but a container may still be running from it.
+        """
         self._in_use = in_use
 
     async def remove(
@@ -334,7 +336,7 @@ class ImageStore:
         """
         digest, named = self._known.find(self._known.pinned(reference) or reference)
         image = self._known.facts(digest).listed
-        # The same image may have come in two wrappings, as from a registry and from an archive.
+        # One image may have two manifests, for example one from a registry and one from an archive.
         wrappings = [each for each in self._references.digests() if self._known.facts(each).listed.id == image.id]
         names = sorted(name for each in wrappings for name in self._references.names(each))
         if names and not named and (pulled := self._known.pulled_as(reference)):
@@ -369,7 +371,7 @@ class ImageStore:
 
     @property
     def has_garbage(self) -> bool:
-        """Whether something waits to be deleted until no image is being added."""
+        """Whether a garbage collection is postponed until no image is being added."""
         return self._has_garbage
 
     async def _forget(self, digests: Sequence[str]) -> None:
@@ -377,7 +379,8 @@ class ImageStore:
         try:
             self._references.forget(digests)
         except ResourceExhausted:
-            # Images are removed because the disk is full: what they leave makes the room to write that down.
+            # Images are often removed because the disk is full. Deleting their layers frees the space to write the
+            # list.
             await self._collect()
             self._references.write()
         await self._collect()
@@ -387,7 +390,9 @@ class ImageStore:
         await self._collect()
 
     async def _collect(self) -> None:
-        """Delete blobs and layers that no image needs, unless an image is being added: then its end does it."""
+        """Delete blobs and layers that no image needs. If an image is being added, this is postponed until
+        that ends.
+        """
         async with self._collecting:
             if self._adding or not self._has_garbage:
                 return

@@ -1,4 +1,4 @@
-"""Bring blobs and manifests into a repository: the half of the distribution protocol that writes."""
+"""Upload blobs and manifests to a repository: the write half of the distribution protocol."""
 
 from collections.abc import AsyncIterator, Callable
 from urllib.parse import quote
@@ -19,7 +19,7 @@ class Upload:
     async def has(self, digest: str) -> bool:
         """Whether the repository has a blob. Raises PermissionDenied, Unavailable."""
         try:
-            # Registries that keep blobs elsewhere lead there; who can lead to one has it.
+            # Registries that store blobs elsewhere redirect there, which implies that the blob exists.
             async with self._registry.ask(
                 "HEAD", f"{self._repository}/blobs/{digest}", _named(digest), Retries(), good=(200, 302, 303, 307, 308)
             ):
@@ -28,7 +28,9 @@ class Upload:
             return False
 
     async def mount(self, digest: str, repository: str) -> bool:
-        """Take a blob over from another repository of the registry; False when it has none, or does not want to."""
+        """Mount a blob from another repository of the registry. Return False if it is missing there or the registry
+        declines.
+        """
         place = f"{self._repository}/blobs/uploads/?mount={quote(digest)}&from={quote(repository, safe='')}"
         async with self._registry.ask("POST", place, _named(digest), Retries(), good=(201, 202)) as answer:
             mounted, begun = answer.status == 201, answer.headers.get("Location", "")
@@ -37,14 +39,14 @@ class Upload:
         return mounted
 
     async def blob(self, body: Callable[[], AsyncIterator[bytes]], digest: Callable[[], str], what: str) -> None:
-        """Upload a blob; its digest is asked for at the end, when all has been sent. A broken upload begins anew.
+        """Upload a blob. `digest` is called after everything is sent. A broken upload restarts from the beginning.
 
         Raises PermissionDenied, Unavailable, and what `body` raises.
         """
         retries, failures = Retries(), list[SwarmError]()
 
         async def watched() -> AsyncIterator[bytes]:
-            # Who sends it would only know that it ended early.
+            # The HTTP client would only report that the body ended early.
             try:
                 async for piece in body():
                     yield piece
@@ -56,7 +58,7 @@ class Upload:
             begin = f"{self._repository}/blobs/uploads/"
             async with self._registry.ask("POST", begin, what, retries, good=(202,)) as answer:
                 place = answer.headers["Location"]
-            # It is not known how far a part came that failed, so `ask` must not send it again to the same place.
+            # It is unknown how much of a failed part arrived, so `request` must not resend it to the same location.
             try:
                 async with self._registry.ask(
                     "PATCH", place, what, Once(), headers=_BYTES, body=watched, good=(202, 204)
@@ -90,7 +92,7 @@ class Upload:
             return
 
     async def _give_up(self, place: str) -> None:
-        """End an upload that was begun for nothing. Registries forget it otherwise, after days."""
+        """Cancel an upload that is not needed. Registries would otherwise keep it for days."""
         try:
             async with self._registry.ask("DELETE", place, "the end of an upload", Once(), good=(200, 202, 204)):
                 return
@@ -99,7 +101,7 @@ class Upload:
 
 
 class Once(Retries):
-    """For what must not be sent twice to the same place."""
+    """For requests that must not be sent twice to the same location."""
 
     async def wait_after(self, error: Exception) -> None:
         raise error

@@ -1,7 +1,7 @@
-"""What an overlay's upper directory says of the layers below it: added, changed and deleted files. Blocking.
+"""Diff an overlay's upper directory against its lower layers: added, changed and deleted files. Blocking.
 
-The upper may be a running container's: it is walked by descriptors, and no link is followed. `packing.py` makes a layer
-of what is found here.
+The upper directory may belong to a running container, so it is walked by descriptors and no symlink is followed.
+`pack_layer.py` turns the result into a layer.
 """
 
 import enum
@@ -29,11 +29,11 @@ class Kind(enum.IntEnum):
     HIDDEN = 3
     """Deleted without a whiteout of its own: a directory above it is opaque."""
     NOBODYS = 4
-    """In the upper, and in no image: what the runtime has made there, and sockets."""
+    """In the upper directory but never in an image: files that the runtime created, and sockets."""
 
 
 class Change(NamedTuple):
-    """`path` has no slash before it."""
+    """`path` has no leading slash."""
 
     path: str
     kind: Kind
@@ -41,10 +41,10 @@ class Change(NamedTuple):
 
 
 def changes(upper: int, below: Sequence[str] = (), points: Collection[str] | None = None) -> list[Change]:
-    """Return all that is in a directory, sorted by bytes, a directory before what is in it.
+    """Return the changes in a directory, sorted by bytes, with each directory before its contents.
 
-    `below`: the layers under it, the lowest first. `points`: where its container had mounts; None if it is no
-    container's. Raises OSError, FailedPrecondition.
+    `below` are the lower layers, lowest first. `points` are its container's mount points, or None if it does not belong
+    to a container. Raises OSError, FailedPrecondition.
     """
     walk = _Walk(points)
     with opened_directory(upper, ".") as top:
@@ -60,7 +60,7 @@ class _Walk:
         self._on_the_way = {"/".join(path.split("/")[:n]) for path in self._own for n in range(1, path.count("/") + 2)}
 
     def content(self, folder: int, path: str, below: Sequence[str], *, is_hiding: bool) -> None:
-        """`below`: the same directory in the layers that show it, the uppermost first."""
+        """`below` is the same directory in each lower layer where it is visible, uppermost first."""
         if path.count("/") >= DEPTH_MAX:
             raise FailedPrecondition(f"directories lie more than {DEPTH_MAX} deep", remedy="No layer can hold them.")
         names = set(os.listdir(folder))
@@ -91,7 +91,8 @@ class _Walk:
             return
         at = len(self.found)
         with opened_directory(folder, name) as inner:
-            # Some kernels mark every new directory; where it hides nothing, equal files would make other layers.
+            # Some kernels mark every new directory opaque. Ignore that where it hides nothing, or identical files would
+            # give different layers.
             is_opaque = bool(directories) and not is_hiding and _is_opaque(inner)
             self.found.append(Change(path, kind, is_opaque))
             self.content(inner, f"{path}/", directories, is_hiding=is_hiding or is_opaque)
@@ -103,7 +104,7 @@ class _Walk:
 
 
 def _lookup(below: Sequence[str], name: str) -> tuple[os.stat_result | None, list[str]]:
-    """Return what layers show under a name, and those of their directories that make it up."""
+    """Return the status of a name in the merged layers, and the directories that are merged under it."""
     first, directories = None, []
     for folder in below:
         path = f"{folder}/{name}"

@@ -1,6 +1,6 @@
-"""How this node speaks HTTP to registries: names, proxies, certificates, redirects, and to whom without TLS.
+"""HTTP transport for registries: DNS, proxies, certificates, redirects, and which hosts may use plain HTTP.
 
-What is said is the business of `registry.py`.
+The registry protocol itself is in `client.py`.
 """
 
 import asyncio
@@ -24,9 +24,9 @@ from pyswarm.proto.errors import FailedPrecondition, PermissionDenied
 
 CONNECT_SECONDS = 5.0
 ANSWER_SECONDS = 300.0
-"""Until an answer begins: a cache may first have to fetch a whole layer from where it comes from."""
+"""Timeout until a response begins. A pull-through cache may first have to fetch a whole layer from upstream."""
 METADATA_SECONDS = 30.0
-"""Until the answer with a manifest or a token begins, and again until it is complete."""
+"""Timeout until a response with a manifest or a token begins, and again until it is complete."""
 SILENCE_SECONDS = 30.0
 SILENCE_BYTES = 16 * 1024
 """A body of which fewer bytes arrive in that time counts as stalled."""
@@ -36,11 +36,11 @@ _KEEPALIVE = (
     (socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1), (socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, 10),
     (socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, 10), (socket.IPPROTO_TCP, socket.TCP_KEEPCNT, 3),
 )  # fmt: skip
-"""Who waits for minutes must notice within one that the other end is gone."""
+"""A request that waits for minutes must notice within one that the peer is gone."""
 
 
 Body = AsyncIterator[bytes] | bytes | dict[str, str] | None
-"""What is sent: pieces of which nobody knows the sum, all at once, or a form."""
+"""A request body: a stream of unknown length, bytes, or a form."""
 
 
 class NoAnswer(TimeoutError):
@@ -57,8 +57,9 @@ class Web:
         certificates: Sequence[Path] = (),
         environment: Mapping[str, str] = os.environ,
     ) -> None:
-        """`insecure`: who is spoken to in plain text. `certificates`: folders with one for each registry, as Docker's
-        `certs.d`; the first that has one counts."""
+        """`insecure` lists the hosts that use plain HTTP. `certificates` are directories like Docker's `certs.d`, with
+        a subdirectory per registry; the first match is used.
+        """
         self._insecure = tuple(insecure)
         self._certificates = tuple(certificates)
         self._environment = environment
@@ -69,9 +70,10 @@ class Web:
         return speaks_plain(host, self._insecure)
 
     def session(self) -> aiohttp.ClientSession:
-        """Return a session for `ask`. To be closed."""
+        """Return a session for `request`. The caller must close it."""
         connector = aiohttp.TCPConnector(resolver=self._names, socket_factory=_watched_socket)
-        # The body's silences are timed by who reads it; `connect` would count the time in which others connect.
+        # Stalls of the body are timed by its reader. `connect` would also count time spent waiting for other
+        # connections.
         timeout = aiohttp.ClientTimeout(total=None, sock_connect=CONNECT_SECONDS)
         return aiohttp.ClientSession(connector=connector, timeout=timeout, auto_decompress=False)
 
@@ -87,12 +89,12 @@ class Web:
         data: Body = None,
         is_metadata: bool = False,
     ) -> AsyncIterator[aiohttp.ClientResponse]:
-        """Yield the answer to a request, from wherever it leads to; `authorization` is for the first host alone.
+        """Yield the response to a request, following redirects. `authorization` is only sent to the first host.
 
-        Raises PermissionDenied when it leads from TLS to plain text, FailedPrecondition for certificates that cannot be
-        read, NoAnswer, and what aiohttp raises.
+        Raises PermissionDenied for a redirect from TLS to plain HTTP, FailedPrecondition for unreadable certificates,
+        ResponseTimeout, and what aiohttp raises.
         """
-        # Registries lead to signed addresses: one that is quoted anew may not be what was signed.
+        # Registries redirect to signed URLs, and quoting one again could invalidate its signature.
         url = start = URL(address, encoded=True)
         for _ in range(REDIRECTS_MAX):
             self.check_transport(start, url)
@@ -115,7 +117,7 @@ class Web:
         raise aiohttp.ClientError(f"it leads from one address to the next, more than {REDIRECTS_MAX} times")
 
     def check_transport(self, start: URL, url: URL) -> None:
-        """Refuse to be led from TLS to plain text. Raises PermissionDenied."""
+        """Reject a redirect from TLS to plain HTTP. Raises PermissionDenied."""
         if start.scheme == "https" and url.scheme != "https" and not self.speaks_plain(url.host or ""):
             raise PermissionDenied(
                 f"registry {start.host} leads to {url.host} without TLS",
@@ -144,7 +146,9 @@ async def _answer_timeout(seconds: float) -> AsyncIterator[asyncio.Timeout]:
 
 
 def _context(folder: Path) -> ssl.SSLContext:
-    """Trust `*.crt` besides the machine's own, and show each `NAME.cert` with its `NAME.key`."""
+    """Trust `*.crt` in addition to the system's CAs, and use each `NAME.cert` with `NAME.key` as a client
+    certificate.
+    """
     context = ssl.create_default_context()
     file = folder
     try:
@@ -161,7 +165,7 @@ def _context(folder: Path) -> ssl.SSLContext:
 
 
 async def _going_on(body: AsyncIterator[bytes], limit: asyncio.Timeout) -> AsyncIterator[bytes]:
-    """Have the time until an answer begin anew with each piece that is sent."""
+    """Restart the response timeout with each chunk that is sent."""
     async for piece in body:
         limit.reschedule(asyncio.get_running_loop().time() + ANSWER_SECONDS)
         yield piece
@@ -175,7 +179,7 @@ def _watched_socket(address: Any) -> socket.socket:
 
 
 def speaks_plain(host: str, insecure: Sequence[str]) -> bool:
-    """Whether a registry is spoken to without TLS: it is loopback, or the administrator allowed it."""
+    """Return whether a registry uses plain HTTP: it is loopback, or the administrator allowed it."""
     name = re.sub(r":\d+$", "", host)
     if name == "localhost" or host in insecure or name in insecure:
         return True

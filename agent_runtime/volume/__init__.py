@@ -1,11 +1,11 @@
 """Volumes of this node: directories that outlive the containers which have them mounted."""
 
 DATA = "_data"
-"""What containers see of a volume, in the volume's own directory."""
+"""The subdirectory of a volume that containers see."""
 
 OWN = "volumes"
-"""Where a container's own volumes are, in the container's directory."""
+"""The subdirectory of a container's directory that holds its private volumes."""
 ANONYMOUS_LABEL = "com.docker.volume.anonymous"
-"""Docker's mark of a volume whose name was made up."""
+"""Docker's label for an anonymous volume."""
 SUBPATH_MARK = "/./"
-"""In the source of a mount, between a volume's directory and a path that must not lead out of it."""
+"""In a mount's source, separates a volume's directory from a subpath that must not escape it."""

@@ -1,7 +1,6 @@
-"""Which mounts a container has: those it was asked to have, and a volume for each place that its image declares to be
-one. Pure.
+"""A container's mounts: the requested ones, plus a volume for each VOLUME that its image declares. Pure.
 
-As in Docker, whatever else is mounted at such a place takes the volume's.
+As in Docker, another mount at a declared path replaces the volume.
 """
 
 import posixpath
@@ -14,9 +13,9 @@ from pyswarm.proto.v1 import types_pb2 as types
 
 
 def mounts_of(config: pb.ContainerConfig, image: Mapping[str, Any]) -> list[types.Mount]:
-    """Return all mounts of a container; those of `image`, an OCI image config's `config` object, have no source.
+    """Return all mounts of a container. Those from `image`, an OCI image config's `config` object, have no source.
 
-    An image declares places where none can be, such as `/`: they are left out, since its container does without.
+    Declared paths where no volume can be mounted, such as `/`, are left out, since the container works without them.
     """
     asked = list(config.mounts)
     declared = image.get("Volumes")

@@ -1,7 +1,8 @@
-"""Which file system a volume's options ask for, and what helps when it cannot be mounted. Pure but for `address_of`.
+"""Translate a volume's options into a file system to mount, and mount errors into remedies. Pure except for
+`address_of`.
 
-As in Docker the kernel mounts it, not a program: what mount.nfs and mount.cifs would add is the server's address,
-the version of NFS, and a guest's name.
+As in Docker, the kernel mounts it without a helper program. This module adds what mount.nfs and mount.cifs would: the
+server's address, the NFS version, and a guest's user name.
 """
 
 import errno
@@ -16,10 +17,10 @@ from pyswarm.proto.codec.volume_options import binds
 _NFS: Final = frozenset({"nfs", "nfs4"})
 _CIFS: Final = frozenset({"cifs", "smb3"})
 _FOR_FSTAB: Final = frozenset({"auto", "noauto", "nofail", "_netdev", "user", "nouser", "users", "owner", "group"})
-"""What mount(8) keeps for itself."""
+"""Options that mount(8) does not pass to the kernel."""
 
 _VERSIONS: Final = {"nfs": "vers=3", "nfs4": "vers=4"}
-"""What mount(2) takes where the options name no version. fsconfig(2) takes none then, and mounts nothing."""
+"""The defaults of mount(2) when the options name no version. fsconfig(2) has no default and would mount nothing."""
 _NAMES_VERSION: Final = frozenset({"vers", "nfsvers", "v2", "v3", "v4", "v4.0", "v4.1", "v4.2"})
 _NAMES_USER: Final = frozenset({"user", "username"})
 _PASSWORD: Final = re.compile(r"(?:^|(?<=,))pass(?:word)?=(?:,,|[^,])*")
@@ -30,8 +31,9 @@ _CLIENTS: Final = {**dict.fromkeys(_NFS, "nfs-common"), **dict.fromkeys(_CIFS, "
 
 
 class FileSystem(NamedTuple):
-    """`kind` is "" for a directory of the node, which `source` is then; `options` are the file system's own, and
-    `attributes` the mount's (MOUNT_ATTR_*). `recursive`: with what is mounted below the directory."""
+    """`kind` is "" for a bind mount of the node's directory `source`. `options` are the file system's, and `attributes`
+    the mount's (MOUNT_ATTR_*). `recursive` includes the mounts below the directory.
+    """
 
     kind: str
     source: str
@@ -66,7 +68,7 @@ def _split(text: str, *, is_cifs: bool) -> list[str]:
 
 
 def _implied(kind: str, data: Iterable[str]) -> list[str]:
-    """Return what the options mean without saying it, and the kernel has to be told."""
+    """Return the options that are implied by the given ones but must be passed to the kernel explicitly."""
     keys = {option.partition("=")[0] for option in data}
     if kind in _NFS:
         return [] if keys & _NAMES_VERSION else [_VERSIONS[kind]]
@@ -74,7 +76,7 @@ def _implied(kind: str, data: Iterable[str]) -> list[str]:
 
 
 def _with_address(data: list[str], server: str, address_of: Callable[[str], str]) -> list[str]:
-    """Return the options with the server's address in numbers, which is all that the kernel takes."""
+    """Return the options with the server's IP address, since the kernel does not resolve names."""
     named = {"addr": server} if server else {}
     named |= {key: value for key, _, value in (option.partition("=") for option in data) if key in ("addr", "ip")}
     others = [option for option in data if option.partition("=")[0] not in ("addr", "ip")]
@@ -91,7 +93,7 @@ def _server_of(source: str, *, is_nfs: bool) -> str:
 
 
 def remedy_for(wanted: FileSystem, number: int) -> str:
-    """Return what helps when the kernel refuses with an errno."""
+    """Return the remedy for a mount that failed with this errno."""
     kind = wanted.kind
     if not kind:
         return "Make the directory on this node first, or place the service where it exists."

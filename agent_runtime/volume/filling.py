@@ -1,7 +1,6 @@
-"""Have a file system that was mounted as a volume begin with what the container's image has at the place. Blocking.
+"""Populate an empty mounted volume with the image's files at the mount target. Blocking.
 
-Unlike a directory of our own it may be on a server: other nodes may write to it at the same moment, and it need not let
-root do anything.
+Unlike a local volume it may be on a server: other nodes may write to it concurrently, and it may deny root access.
 """
 
 import errno
@@ -29,7 +28,10 @@ class _Descriptor:
 
 
 def fill_mounted(directory: Path, rootfs: int, place: str, *, mark: str) -> None:
-    """Fill an empty file system; `mark` tells our halves from other nodes'. Raises FailedPrecondition, OSError."""
+    """Populate an empty file system. `mark` distinguishes this node's temporary directory from other nodes'.
+
+    Raises FailedPrecondition, OSError.
+    """
     if any(directory.iterdir()) or os.statvfs(directory).f_flag & os.ST_RDONLY:
         return
     try:
@@ -42,12 +44,12 @@ def fill_mounted(directory: Path, rootfs: int, place: str, *, mark: str) -> None
         try:
             copy_attributes(source, own.number)
         except OSError as error:
-            if error.errno not in _REFUSALS:  # whose it is, is the server's to say
+            if error.errno not in _REFUSALS:  # the server decides on ownership
                 raise
 
 
 def _copy(directory: Path, rootfs: int, place: str, mark: str) -> None:
-    """Copy aside, then move it into place: what goes wrong leaves nothing."""
+    """Copy to a temporary directory, then move into place, so that a failure leaves nothing."""
     aside = directory / f".new-{mark}"
     try:
         aside.mkdir(mode=0o700)
@@ -64,8 +66,8 @@ def _copy(directory: Path, rootfs: int, place: str, mark: str) -> None:
         with suppress(FileNotFoundError):
             remove_tree(str(aside))
         if error.errno == errno.EROFS:
-            return  # the server lets nobody write, the container neither
-        # A task's status says what went wrong, and has no other place for what helps.
+            return  # the server is read-only, for the container too
+        # A task's status has no field for a remedy, so it goes into the message.
         raise FailedPrecondition(
             f"the volume cannot begin with what the image has at {place}: {os.strerror(error.errno or 0)}. Have it "
             "begin empty (volume-nocopy, in stack files nocopy), or let root of this node write there: NFS with "

@@ -1,8 +1,7 @@
-"""Keep the file systems of volumes mounted while containers run with them, as Docker does: from the first to the last.
+"""Keep a volume's file system mounted from its first running container to its last, as Docker does.
 
-Each volume has its turns: one mounts or unmounts it at a time, in a thread of its own. A server that does not answer
-holds up those who want its volume, and nobody else on the node. Who has a volume is known by the containers that run,
-so a daemon that was killed is replaced by one that knows the same.
+Each volume has a lock, and each mount or unmount runs in its own thread, so an unresponsive server blocks only the
+users of its volume. The users are derived from the running containers, so a restarted daemon recovers the same state.
 """
 
 import asyncio
@@ -32,7 +31,7 @@ MOUNT_SECONDS = 30.0
 
 
 class MountedVolumes:
-    """`tasks` owns the work. Use it inside the event loop."""
+    """`tasks` is the parent of the mount operations. Use this class inside the event loop."""
 
     def __init__(
         self,
@@ -55,13 +54,15 @@ class MountedVolumes:
         self._work: set[asyncio.Task[SwarmError | None]] = set()
 
     def concern(self, mounts: Iterable[types.Mount]) -> dict[str, Origin]:
-        """Return where those volumes come from that are to be mounted first, by name."""
+        """Return the origins of the volumes that must be mounted first, by name."""
         asked = {m.source: origin_of(m.volume) for m in mounts if m.type == types.VOLUME and m.source}
         found = {name: each if each.is_mounted else self._volumes.origin_of(name) for name, each in asked.items()}
         return {name: origin for name, origin in found.items() if origin.is_mounted}
 
     def adopt(self, running: Mapping[str, Iterable[types.Mount]]) -> None:
-        """Take over what a former daemon has mounted: the running containers, by id, keep theirs, the rest goes."""
+        """Adopt a previous daemon's mounts. Those of the running containers, given by id, stay; the rest
+        are unmounted.
+        """
         for container_id, mounts in running.items():
             for name in self.concern(mounts):
                 self._holders[name].add(container_id)
@@ -72,7 +73,7 @@ class MountedVolumes:
                 self._begin(name, partial(self._unmount, name))
 
     async def hold(self, container_id: str, mounts: Iterable[types.Mount]) -> None:
-        """Have a container's volumes be there and mounted until it lets go. Raises SwarmError, holding none then."""
+        """Create and mount a container's volumes until `release`. Raises SwarmError, and holds none in that case."""
         mounts = list(mounts)
         try:
             for mount in mounts:
@@ -93,19 +94,19 @@ class MountedVolumes:
                     raise error
         except SwarmError as error:
             self._leave(container_id)
-            # A task's status says what went wrong, and has no other place for what helps.
+            # A task's status has no field for a remedy, so it goes into the message.
             raise FailedPrecondition(" ".join((f"{error.message}.", error.remedy)), remedy="") from error
         except BaseException:
             self._leave(container_id)
             raise
 
     async def let_go(self, container_id: str) -> None:
-        """Unmount what was mounted for a container and no other has."""
+        """Unmount a container's volumes that no other container uses."""
         if work := self._leave(container_id):
             await asyncio.wait(work, timeout=self._seconds)
 
     def close(self) -> None:
-        """Leave everything as it is: the next daemon looks at what is there."""
+        """Leave all mounts in place for the next daemon to adopt."""
         for work in self._work:
             work.cancel()
 
@@ -125,7 +126,9 @@ class MountedVolumes:
         return work
 
     async def _in_turn(self, name: str, do: Callable[[], None]) -> SwarmError | None:
-        """Return what went wrong: whoever has asked may have given up waiting."""
+        """Run `do` under the volume's lock. Errors are returned, not raised, since the caller may have
+        stopped waiting.
+        """
         async with self._turns.setdefault(name, asyncio.Lock()):
             try:
                 await in_own_thread(do, name=f"volume {name}")
@@ -151,7 +154,7 @@ class MountedVolumes:
                     f"volume {name} is mounted with other options for {', '.join(others)}",
                     remedy="Stop those containers first, or give the volume another name.",
                 )
-            # A server that is gone by now keeps this thread waiting, and no other. `stat` may be answered from a cache.
+            # A dead server blocks only this thread. `stat` is not enough, since it may be answered from a cache.
             os.statvfs(point)
             return
         if point is not None:

@@ -1,4 +1,4 @@
-"""Mount file systems as volumes, in the machine's own mount namespace: there they outlive every daemon. Blocking."""
+"""Mount file systems as volumes in the host's mount namespace, where they outlive the daemon. Blocking."""
 
 import errno
 import os
@@ -17,13 +17,13 @@ _MESSAGE_BYTES = 4096
 
 
 class Mounting(Protocol):
-    """The door to the kernel."""
+    """Interface to the kernel's mount calls."""
 
     def mount(self, wanted: FileSystem, at: Path) -> None:
         """Mount a file system at a directory. Raises FailedPrecondition with the kernel's reason."""
 
     def unmount(self, at: Path) -> None:
-        """Take it away at once, whoever still uses it."""
+        """Unmount lazily, even if the file system is still in use."""
 
     def mounted(self, root: Path) -> list[Path]:
         """Return where something is mounted below a directory, deepest first."""
@@ -61,14 +61,14 @@ def _directory(wanted: FileSystem) -> int:
 
 
 def _new(wanted: FileSystem) -> int:
-    """Return a detached mount of a file system; an OSError has the kernel's own words as a note."""
+    """Return a detached mount of a file system. An OSError carries the kernel's messages as notes."""
     context = syscall("fsopen", wanted.kind.encode(), n.FSOPEN_CLOEXEC)
     try:
         return _created(context, wanted)
     except OSError as error:
-        with suppress(OSError):  # ENODATA: it has said all
+        with suppress(OSError):  # ENODATA: no more messages
             while said := os.read(context, _MESSAGE_BYTES).decode(errors="replace"):
-                error.add_note(said[2:].strip())  # it begins with the kind of message
+                error.add_note(said[2:].strip())  # strip the prefix that gives the message's level
         raise
     finally:
         os.close(context)
@@ -87,7 +87,7 @@ def _created(context: int, wanted: FileSystem) -> int:
 
 
 def address_of(server: str) -> str:
-    """Return a server's address in numbers, the first that the machine's resolver has. Raises FailedPrecondition."""
+    """Return a server's first IP address from the system resolver. Raises FailedPrecondition."""
     try:
         return str(socket.getaddrinfo(server, None, type=socket.SOCK_STREAM)[0][4][0])
     except (OSError, UnicodeError) as error:

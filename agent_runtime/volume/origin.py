@@ -1,4 +1,4 @@
-"""Where the files of a volume come from."""
+"""The origin of a volume's files: a local directory, a mounted file system or a volume plugin."""
 
 from collections.abc import Mapping
 from typing import Any, NamedTuple
@@ -7,7 +7,7 @@ from pyswarm.proto.codec.volume_options import LOCAL
 
 
 class Origin(NamedTuple):
-    """`driver` is "" for `local`, whose options say which file system to mount."""
+    """`driver` is "" for `local`, whose options select the file system to mount."""
 
     driver: str = ""
     options: Mapping[str, str] = {}
@@ -19,5 +19,5 @@ class Origin(NamedTuple):
 
 
 def origin_of(message: Any) -> Origin:
-    """Return what a VolumeSpec, or whatever else has its members, asks for."""
+    """Return the origin requested by a VolumeSpec, or by any message with the same fields."""
     return Origin("" if message.driver == LOCAL else message.driver, dict(message.options))

@@ -1,7 +1,8 @@
-"""Volumes of other drivers: programs on this node that speak Docker's volume plugin protocol. Blocking.
+"""Client of Docker's volume plugin protocol, for volume drivers that run on this node. Blocking.
 
-JSON over HTTP on a unix socket, `/run/docker/plugins/DRIVER.sock` (docs.docker.com/engine/extend/plugins_volume). The
-driver mounts a volume somewhere on the node and says where; from there on it is a directory like another.
+The protocol is JSON over HTTP on a unix socket, `/run/docker/plugins/DRIVER.sock`
+(docs.docker.com/engine/extend/plugins_volume). The driver mounts a volume on the node and returns the path; from then
+on it is an ordinary directory.
 """
 
 import http.client
@@ -20,7 +21,7 @@ from pyswarm.proto.errors import FailedPrecondition
 SOCKETS: Final = Path(PLUGIN_SOCKETS)
 ANSWER_SECONDS: Final = 30.0
 _MOST_BYTES = 1024 * 1024
-"""Of an answer: some lines are usual."""
+"""A response normally has only a few lines."""
 
 
 class _Connection(http.client.HTTPConnection):
@@ -35,14 +36,14 @@ class _Connection(http.client.HTTPConnection):
 
 
 class Plugins:
-    """`owner` tells those who mount apart: a driver counts them, and wants to hear the same name at the end."""
+    """`owner` identifies this caller: a driver counts mounts, and expects the same id on unmount."""
 
     def __init__(self, owner: str, sockets: Path = SOCKETS) -> None:
         self._id = sha256(owner.encode()).hexdigest()
         self._sockets = sockets
 
     def create(self, name: str, origin: Origin) -> None:
-        """Have the driver's volume be there. Raises FailedPrecondition, as all others do."""
+        """Create the driver's volume if it is missing. Raises FailedPrecondition, as all methods do."""
         if self._ask(origin.driver, "VolumeDriver.Get", {"Name": name}).get("Err"):
             self._do(origin.driver, "VolumeDriver.Create", {"Name": name, "Opts": dict(origin.options)})
 
@@ -59,7 +60,7 @@ class Plugins:
         self._do(driver, "VolumeDriver.Unmount", {"Name": name, "ID": self._id})
 
     def remove(self, name: str, driver: str) -> None:
-        """Remove a volume with what is in it, on whatever the driver keeps it."""
+        """Remove a volume and its data from the driver's storage."""
         self._do(driver, "VolumeDriver.Remove", {"Name": name})
 
     def _do(self, driver: str, what: str, body: Mapping[str, Any]) -> dict[str, Any]:

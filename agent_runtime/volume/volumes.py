@@ -1,11 +1,11 @@
-"""Keep volumes on disk.
+"""Named volumes on disk. Blocking.
 
-    <volumes>/<name>/volume.json   when it was made, its labels, and which file system it is, if it is one
-                     _data/        what containers have mounted: there once the first of them had it
+   <volumes>/<name>/volume.json   creation time, labels, and the file system to mount, if any
+                    _data/        what containers mount; created for the first container
 
-A volume in which nothing is begins with what its next container's image has at the place, as in Docker: programs that
-are not root find the owner and the mode that they need. Names with a leading dot are halves: being made, or being
-removed. Blocking.
+As in Docker, an empty volume is populated with what its next container's image has at the mount target, so that
+non-root programs find the owner and mode that they need. Names with a leading dot are temporary: volumes being created
+or removed.
 """
 
 import errno
@@ -46,7 +46,7 @@ class Volume(Struct, frozen=True):
 
 
 class Volumes:
-    """`tell` is called, in any thread, with "create" or "destroy", a volume's name and its driver."""
+    """`on_event` is called, from any thread, with "create" or "destroy", the volume's name and its driver."""
 
     def __init__(
         self, root: Path, now: Callable[[], float], tell: Callable[[str, str, str], object] = lambda *_: None
@@ -57,25 +57,25 @@ class Volumes:
         self._one_at_a_time = threading.Lock()
         self._one_fills_mounted = threading.Lock()
         self._removed = count()
-        # In the names of our halves: those of a former daemon are still being erased.
+        # Part of this daemon's temporary names: those of a previous daemon may still be being erased.
         self._mark = os.urandom(4).hex()
         self._origins: dict[str, Origin] = {}
-        """Of those volumes that are mounted (`mounted.py`): each start of a container asks."""
+        """Cached origins of mounted volumes (`mounted.py`), which every container start needs."""
 
     def prepare(self) -> None:
-        """Make the directory, and look at what is there."""
+        """Create the directory and load the existing volumes."""
         self.root.mkdir(parents=True, exist_ok=True, mode=0o711)
         self._origins = {volume.name: volume.origin for volume in self.all() if volume.origin.is_mounted}
 
     def halves(self) -> list[str]:
-        """Return what a former daemon left of volumes that it was making or removing, to be erased."""
+        """Return the temporary directories that a previous daemon left, to be erased."""
         return [str(path) for path in self.root.glob(".*")]
 
     def directory(self, name: str) -> Path:
         return self.root / name / DATA
 
     def files_of(self, name: str) -> list[Path]:
-        """Return what has to be on the disk for a volume to be there."""
+        """Return the paths that must be synced for a volume to be durable."""
         return [self.root / name / _RECORD, self.root / name, self.root]
 
     def all(self) -> list[Volume]:
@@ -89,7 +89,7 @@ class Volumes:
 
     def mount_points(self) -> dict[str, Path]:
         """Return where file systems are mounted as volumes while containers have them, by name."""
-        root = Path(os.path.realpath(self.root))  # as the kernel tells of mounts
+        root = Path(os.path.realpath(self.root))  # as the kernel reports mounts
         return {name: root / name / DATA for name in tuple(self._origins)}
 
     def create(self, name: str, labels: Mapping[str, str], origin: Origin = DIRECTORY) -> Volume:
@@ -105,9 +105,9 @@ class Volumes:
         return found
 
     def become(self, name: str, origin: Origin) -> None:
-        """Have a volume be what is to be mounted; one that nobody has mounted may be another from now on.
+        """Set a volume's origin before it is mounted. A volume that is not currently mounted may change its origin.
 
-        Raises FailedPrecondition when it is a directory in which there is something.
+        Raises FailedPrecondition if it is a local directory that contains data.
         """
         with self._one_at_a_time:
             volume = self._create(name, {}, origin)
@@ -124,9 +124,9 @@ class Volumes:
             self._origins[name] = origin
 
     def take_away(self, name: str) -> Path:
-        """Let a volume be gone, in one step that waits for nobody; return what is left, for `erase`. Raises NotFound.
+        """Remove a volume with one atomic, non-blocking rename, and return the directory for `erase`. Raises NotFound.
 
-        Whoever has made sure that no container has it calls this before anybody else can create one.
+        Call this right after checking that no container uses the volume, before another container can be created.
         """
         check_volume_name(name)
         if self.origin_of(name).is_mounted:
@@ -140,7 +140,7 @@ class Volumes:
         return half
 
     def _take_mount_point(self, name: str) -> None:
-        """Have nothing be mounted in a volume that is to be erased. Raises FailedPrecondition while something is."""
+        """Remove the mount point of a volume that is to be erased. Raises FailedPrecondition if it is still mounted."""
         try:
             self.directory(name).rmdir()
         except FileNotFoundError:
@@ -156,15 +156,15 @@ class Volumes:
         remove_tree(str(half))
 
     def furnish(self, directory: Path, rootfs: int, place: str, *, copy: bool) -> None:
-        """Have `directory` be there, which is to be mounted at `place` of a rootfs: a volume's, or a container's own.
-        `copy`: if nothing is in it, it begins with what the rootfs has at that place.
+        """Create `directory`, a named or private volume's, which will be mounted at `target` of a rootfs.
 
-        Raises FailedPrecondition when the image has a file there, OSError when the disk does not do it.
+        With `copy`, an empty directory is populated with the rootfs's files at that path. Raises FailedPrecondition if
+        the image has a file there, and OSError if the disk fails.
         """
         if _is_furnished(directory, copy=copy):
             return
         if directory.parent.parent == self.root and self.origin_of(directory.parent.name).is_mounted:
-            with self._one_fills_mounted:  # which may take as long as a server does
+            with self._one_fills_mounted:  # this may take as long as the server does
                 fill_mounted(directory, rootfs, place, mark=self._mark)
             return
         with self._one_at_a_time:
@@ -183,7 +183,7 @@ class Volumes:
         if not directory.exists():
             aside.rename(directory)
             return
-        # Others may have it mounted: it stays the same directory.
+        # Other containers may have it mounted, so it must remain the same directory.
         for path in aside.iterdir():
             path.rename(directory / path.name)
         if has_place:
@@ -214,18 +214,19 @@ class Volumes:
         aside.rename(folder / _RECORD)
 
     def find(self, name: str) -> Volume | None:
-        """Return a volume; None if there is none, or no longer: it may be taken away at any moment."""
+        """Return a volume, or None if it does not exist. It may be removed concurrently."""
         record = self.root / name / _RECORD
         try:
             return msgspec.json.decode(record.read_bytes(), type=Volume)
         except FileNotFoundError:
             return None
-        except msgspec.DecodeError:  # the power failed before it was on the disk; what is in the volume counts
+        # The power failed before the record reached the disk; the volume's data is what matters.
+        except msgspec.DecodeError:
             return Volume(name, record.stat().st_mtime, {})
 
 
 def _is_furnished(directory: Path, *, copy: bool) -> bool:
-    """Return whether a directory is there, and something in it if it is to begin with what an image has."""
+    """Return whether a directory exists and, with `copy`, is not empty."""
     try:
         with os.scandir(directory) as entries:
             return not copy or next(entries, None) is not None
@@ -234,7 +235,7 @@ def _is_furnished(directory: Path, *, copy: bool) -> bool:
 
 
 def _copy(rootfs: int, place: str, into: Path) -> bool:
-    """Copy what a rootfs has at a place; return whether it has such a place. Raises FailedPrecondition, OSError."""
+    """Copy a rootfs's files at `target`, and return whether that path exists. Raises FailedPrecondition, OSError."""
     with _opened(into) as tree:
         try:
             return copy_place(rootfs, place, tree)

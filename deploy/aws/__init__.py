@@ -1,9 +1,9 @@
-"""A cluster on AWS. Nothing here decides what is the same on every cloud: that is `deploy/machines` and `deploy/boot`.
+"""AWS provider. Logic that is the same on every cloud is in `deploy/machines` and `deploy/boot`.
 
-cluster.yaml, refresh.py     the CloudFormation template, which works by itself; its copies of the user-data
+cluster.yaml, refresh.py     the CloudFormation template, usable on its own; its copies of the user-data
 offer.py, provider.py        `pyswarm deploy … aws`, with boto3 through api.py
-shape.py                     pure: from the options to the template's parameters
-checks.py, prices.py         before anything is made
-stack.py, groups.py, bucket.py, leftovers.py    what is made, and gone afterwards
-node/                        what a machine asks of AWS, without boto3
+shape.py                     pure: converts the options to the template's parameters
+checks.py, prices.py         preflight checks and cost estimate
+stack.py, groups.py, bucket.py, leftovers.py    the resources that are created and deleted
+node/                        AWS calls made by the machines themselves, without boto3
 """

@@ -1,4 +1,4 @@
-"""The one door to boto3: calls with deadlines, and its errors as causes with remedies."""
+"""Wrapper for all boto3 calls: adds timeouts, and converts errors to DeployErrors with remedies."""
 
 import re
 from collections.abc import Iterator
@@ -13,7 +13,7 @@ from botocore.parsers import ResponseParserError
 
 from pyswarm.deploy.machines.port import DeployError
 
-AGAIN = "Mend that, and run the same command again: it goes on."
+AGAIN = "Fix that and run the same command again: it resumes."
 
 _LOG_IN = "Log in with `aws configure` or `aws sso login`, or name a profile with AWS_PROFILE."
 _ATTEMPTS = 6
@@ -58,7 +58,7 @@ class Api:
             return getattr(self._client(service), action)(**members)
 
     def listed(self, service: str, action: str, key: str, **members: object) -> Iterator[Any]:
-        """Yield what stands under `key` in each page; a page is fetched when it is needed."""
+        """Yield the items under `key` in each page. Pages are fetched lazily."""
         with self._explained(service, action):
             for page in self._client(service).get_paginator(action).paginate(**members):
                 yield from page.get(key, ())

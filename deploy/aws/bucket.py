@@ -1,4 +1,4 @@
-"""The deployment's private bucket, for the template and for packages that are files. It is needed before the stack."""
+"""The deployment's private S3 bucket, for the template and for local package files. It must exist before the stack."""
 
 from dataclasses import dataclass
 from pathlib import Path
@@ -34,7 +34,7 @@ class Bucket:
 
     def make(self) -> None:
         if not self.exists():
-            # S3's first region is named by naming none.
+            # us-east-1 is selected by omitting the location.
             place = {"CreateBucketConfiguration": {"LocationConstraint": self.api.region}}
             self.api.call("s3", "create_bucket", Bucket=self.name, **({} if self.api.region == "us-east-1" else place))
         self._call("put_public_access_block", PublicAccessBlockConfiguration=dict.fromkeys(_BLOCKS, True))
@@ -53,7 +53,9 @@ class Bucket:
         self._call("put_object", Key=_key_of(artefact), Body=content)
 
     def put_template(self, file: Path) -> str:
-        """Return its URL. In a call itself CloudFormation takes 51,200 bytes, which the template all but fills."""
+        """Upload the template and return its URL. CloudFormation accepts only 51,200 bytes inline, which it nearly
+        fills.
+        """
         self._call("put_object", Key=file.name, Body=file.read_bytes())
         return f"{self.api.endpoint('s3')}/{self.name}/{quote(file.name)}"
 
@@ -76,10 +78,10 @@ class Bucket:
         return True
 
     def _call(self, action: str, **members: object) -> Any:
-        # Names of buckets are the world's: anybody could have taken this one.
+        # Bucket names are global, so another account could own this one.
         return self.api.call("s3", action, Bucket=self.name, ExpectedBucketOwner=self.account, **members)
 
 
 def _key_of(artefact: Artefact) -> str:
-    # In a URL of S3 a plus is a space. Machines tell a package's kind by its content.
+    # In an S3 URL a plus means a space. Machines detect a package's kind from its content.
     return f"{artefact.sha256}/{artefact.name.replace('+', '_')}"
