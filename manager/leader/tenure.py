@@ -1,4 +1,4 @@
-"""Lead exactly while elected: what runs for the time of one leadership, and what happens when it fails."""
+"""Run the leader's loops for exactly one term of leadership at a time, and propagate their failures."""
 
 import asyncio
 from collections.abc import AsyncIterator, Callable, Coroutine
@@ -15,21 +15,21 @@ from pyswarm.proto.log import get_logger
 log = get_logger(__name__)
 
 RETRY_SECONDS = 0.5
-"""Pause before a write that failed for a passing reason is tried again."""
+"""Pause before retrying a write after a transient failure."""
 
 
 async def during_leadership(
     changes: AsyncIterator[Leadership], lead: Callable[[int, bool], Coroutine[Any, Any, None]]
 ) -> None:
-    """Run `lead(term, after_outage)` from when this manager leads and is ready until it does so no longer.
+    """Run `lead(term, after_outage)` from when this manager leads and is ready until it loses leadership.
 
-    Ends with `changes`. `after_outage` is whether nobody led before, as far as this process knows: then no node had a
-    manager that could have heard it.
+    Ends with `changes`. `after_outage` is true if this process knows of no earlier leader, in which case no node had a
+    manager to report to.
 
     `lead` is cancelled and has ended before the next term's begins. It never returns by itself.
 
-    Raises an ExceptionGroup of what `lead` raised, also in answer to being cancelled: a leader whose loops have died
-    would freeze the cluster, so whoever runs this has to end.
+    Raises an ExceptionGroup of what `lead` raised, even while being cancelled. A leader whose loops have died would
+    freeze the cluster, so the caller has to exit.
     """
     async with asyncio.TaskGroup() as group:
         leading: asyncio.Task[None] | None = None
@@ -51,7 +51,7 @@ async def during_leadership(
 
 
 async def follow_addresses(members: AsyncIterator[tuple[Member, ...]], writer: Writer) -> None:
-    """Have the store say where the managers are, as their group does: workers look for them there."""
+    """Copy the managers' addresses from the Raft membership into the store, where workers look them up."""
     async for present in members:
         decide = partial(keep_addresses, addresses={member.raft_id: member.api_addr for member in present})
         while True:
@@ -59,7 +59,7 @@ async def follow_addresses(members: AsyncIterator[tuple[Member, ...]], writer: W
                 await writer.update(decide)
                 break
             except (NotLeader, Unavailable, Conflict) as error:
-                # Cancelled soon if leadership is lost; otherwise a quorum is missing for the moment.
+                # Cancelled soon if leadership is lost; otherwise quorum is temporarily missing.
                 log.warning("the managers' addresses could not be written", reason=error.message)
                 await asyncio.sleep(RETRY_SECONDS)
 

@@ -1,4 +1,4 @@
-"""Raise the format of what is stored, once the last manager is upgraded (store/formats.py)."""
+"""Raise the store's format version once the last manager is upgraded (store/formats.py)."""
 
 import asyncio
 from collections.abc import Awaitable, Callable
@@ -24,9 +24,9 @@ ASK_SECONDS = 5.0
 async def raise_format(
     consensus: Consensus, store: Store, writer: Writer, *, ping: Callable[[str], Awaitable[pb.RaftPingResponse]]
 ) -> None:
-    """Ask the managers what they can read until all read what this one does, and have the cluster store that.
+    """Poll the managers' supported formats until all can read this manager's, and store that format in the cluster.
 
-    One that does not answer may be an older one that comes back: it is waited for, until it is removed.
+    A manager that does not answer may be an older one that comes back, so it is waited for until it is removed.
     """
     while (cluster := store.view.cluster) is None or cluster.format < formats.FORMAT:
         try:
@@ -34,7 +34,7 @@ async def raise_format(
             common = min(formats.FORMAT, *(answer.format for answer in answers))
             await writer.update(partial(_raised, to=common))
         except SwarmError as error:
-            log.info("not all managers say what they can read", reason=error.message)
+            log.info("failed to query the supported format of all managers; retrying", reason=error.message)
         await asyncio.sleep(ASK_SECONDS)
 
 

@@ -1,9 +1,8 @@
-"""Which tasks that wait for a node are to be decided on, as commits point to it (pure but for itself).
+"""The scheduler's queue of pending tasks: which of them to schedule or retry after each commit (no I/O).
 
-What no node could take is not asked about again because anything at all has happened: a task that ends makes room on
-one node. So those that want the same stand in one line, and only the first of each line is tried again; where it finds
-room the next ones follow. Tasks that are bound to a node wait for that node, those without an address for their
-network.
+A task that no node could take is not retried on every change, since a task that ends frees capacity on only one node.
+Tasks with the same requirements share a queue, and only the first of each queue is retried; if it is placed, the next
+ones follow. Tasks that are bound to a node wait for that node, and tasks without an address wait for their network.
 """
 
 from collections import defaultdict
@@ -31,23 +30,25 @@ Line = dict[str, None]
 
 
 class Waiting:
-    """The table of nodes, and the tasks that wait: `fresh` ones are to be decided on, the others were refused."""
+    """The node table and the pending tasks. Those in `fresh` are to be scheduled; the others were rejected."""
 
     def __init__(self, seen: Snapshot) -> None:
         self.table = NodeTable(seen)
         self._waiting = _by_age(seen)
-        """As the last commit that was looked at left them."""
+        """The pending tasks as of the last processed commit."""
         self.fresh: Line = dict.fromkeys(self._waiting)
         self._lines: defaultdict[object, Line] = defaultdict(dict)
-        """Those that were refused, by what they want."""
+        """Rejected tasks, by their placement requirements."""
         self._bound: defaultdict[str, Line] = defaultdict(dict)
         """Those that were refused by the only node that they may run on."""
         self._told: dict[object, str] = {}
-        """Why each line waits."""
+        """Why the tasks of each queue wait."""
         self._companions: set[object] = set()
-        """Lines that want to be near or apart from others."""
+        """The queues whose tasks have affinities."""
         self._is_each_for_itself = False
-        """Whether tasks keep others away: then what two services want alike may be refused to one of them."""
+        """Whether any task has an anti-affinity. Then two services with the same requirements may get different
+        results.
+        """
         self._emptier: set[str] = set()
         """Nodes where tasks have ended."""
         self._are_nodes_other = False
@@ -55,14 +56,14 @@ class Waiting:
 
     @property
     def is_done(self) -> bool:
-        """Whether there is nothing to decide on at the moment."""
+        """Whether there is nothing to schedule right now."""
         is_room_elsewhere = self._lines and (self._emptier or self._are_nodes_other)
         may_have_company = self._may_have_company and self._companions
         has_news = self.table.addresses.has_news or self.table.writers.has_woken
         return not (self.fresh or is_room_elsewhere or may_have_company or has_news)
 
     def take(self, most: int, seen: Snapshot) -> list[Task]:
-        """Return at most so many of the tasks to decide on, those that have waited longest first."""
+        """Return up to `limit` tasks to schedule, those that have waited longest first."""
         self._try_lines(seen)
         self.fresh.update(dict.fromkeys(self.table.addresses.next_in_line(seen)))
         self.fresh.update(self.table.writers.take_woken())
@@ -73,7 +74,7 @@ class Waiting:
         return [task for id in ids if (task := waiting.get(id)) is not None and not is_booked(id)]
 
     def decided(self, tasks: Sequence[Task], changes: Sequence[Change], seen: Snapshot) -> None:
-        """Take in what became of `tasks`, which were decided on with the view `seen`."""
+        """Record the outcome for `tasks`, which were scheduled on `snapshot`."""
         made = [change.object for change in changes if isinstance(change, Update) and isinstance(change.object, Task)]
         placed = {task.id for task in made if task.status.state is TaskState.ASSIGNED}
         if len(placed) == len(tasks) and not self._lines:
@@ -84,7 +85,7 @@ class Waiting:
         errors = {task.id: task.status.err for task in made}
         refused: list[tuple[object, str]] = []
         for task in tasks:
-            # One that waits for an address has not taken the room on a node for which it was asked about.
+            # A task that waits for an address has not used the node capacity that it was retried for.
             is_settled = task.id in placed or self.table.addresses.is_in_line(task.id)
             if task.node_id:
                 if not is_settled:
@@ -104,7 +105,7 @@ class Waiting:
             self._lines[key][id] = None
 
     def again(self, changes: Iterable[Change]) -> None:
-        """These decisions were not written."""
+        """Roll back decisions that were not written, and schedule their tasks again."""
         tasks = [change.object for change in changes if isinstance(change, Update) and isinstance(change.object, Task)]
         self.table.take_back(tasks)
         for task in tasks:
@@ -122,9 +123,9 @@ class Waiting:
             is_gone = event.action == "delete"
             subject, old = event.object, event.old
             if isinstance(subject, Task) and not is_gone and self.table.confirm(subject):
-                # What most commits tell: a decision of ours was written.
+                # The common case: one of our decisions was written.
                 self._waiting.pop(subject.id, None)
-                self._may_have_company = True  # somebody may want to be near it
+                self._may_have_company = True  # another task may have an affinity for it
             elif isinstance(subject, Task):
                 before = old if isinstance(old, Task) else None
                 self._after_task(before, None if is_gone else subject, subject.id, commit.snapshot)
@@ -175,9 +176,9 @@ class Waiting:
         return own
 
     def _try_lines(self, seen: Snapshot) -> None:
-        """Have the first of each line decided on again, if something has happened that may let it in."""
+        """Retry the first task of each queue, if something has happened that may let it be placed."""
         if self._are_nodes_other:
-            # Also to say so if it is for another reason that they take nobody.
+            # Also to update the message if the nodes now reject the tasks for another reason.
             found = list(self._lines)
         else:
             found = [key for key in self._lines if self._emptier and self._has_room_for(key, seen)]
@@ -188,7 +189,7 @@ class Waiting:
             self._let_follow(key, 1)
 
     def _has_room_for(self, key: object, seen: Snapshot) -> bool:
-        """Whether one of the nodes that have become emptier takes the first of a line."""
+        """Whether one of the nodes with freed capacity accepts the first task of a queue."""
         line = self._lines[key]
         while line and (first := next(iter(line))) not in self._waiting:
             del line[first]
@@ -206,7 +207,7 @@ class Waiting:
         self._companions.clear()
 
     def _let_follow(self, key: object, count: int) -> None:
-        """Have so many of a line decided on."""
+        """Move up to `count` tasks from a queue to `fresh`."""
         line = self._lines.get(key)
         if line is None:
             self._companions.discard(key)
@@ -240,7 +241,7 @@ def _waits(task: Task) -> bool:
 
 
 def _same_place(old: Node, new: Node) -> bool:
-    """Whether a change of a node is none for the scheduler."""
+    """Whether a change of a node is irrelevant to the scheduler."""
     if blocking_types(old) != blocking_types(new):
         return False
     return (old.spec, old.role, old.status.state, old.status.addr, old.description, old.number) == (

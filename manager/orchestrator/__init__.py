@@ -1,1 +1,1 @@
-"""Pure: which tasks a service should gain, lose, restart or replace; the reaper."""
+"""Reconciliation (pure): which tasks a service should create, remove, restart or replace, and the task reaper."""

@@ -1,7 +1,7 @@
-"""Decide what connecting a container to a network by hand, and disconnecting it, changes (pure).
+"""Plan `network connect` and `network disconnect`: a container's attachment to an overlay network (pure).
 
-The attachment is the container's alone: the task that takes its place does not have it. Managers know nothing of
-a container of one's own but its attachments: its node asks for them at each start, and gives them back.
+An attachment belongs to one container; the task that replaces it does not inherit it. Managers know nothing of a
+standalone container but its attachments, which its node requests at each start and releases afterwards.
 """
 
 from collections.abc import Sequence
@@ -21,12 +21,12 @@ from pyswarm.proto.model.states import TaskState
 
 
 def attachment_id(container_id: str, network_id: str) -> str:
-    """Return the id that follows from both: of two requests at once the store takes one."""
+    """Return an id derived from both, so that the store accepts only one of two concurrent requests."""
     return f"{container_id}.{network_id}"
 
 
 def connect(seen: Snapshot, network: Network, task: Task, *, aliases: Sequence[str] = (), address: str = "") -> Plan:
-    """Give the container of a running task a place on an attachable network, at `address` if there is one.
+    """Attach the container of a running task to an attachable network, at `address` if one is given.
 
     Raises FailedPrecondition, AlreadyExists, InvalidArgument, ResourceExhausted.
     """
@@ -39,9 +39,9 @@ def connect(seen: Snapshot, network: Network, task: Task, *, aliases: Sequence[s
 
 
 def connect_own(seen: Snapshot, network: Network, node: Node, wish: Attachment) -> Plan:
-    """Give a container of one's own on `node` a place. Asked again it keeps its address, unless another is named.
+    """Attach a standalone container on `node`. A repeated request keeps its address unless it names another.
 
-    `wish` has container, name, aliases and address. Raises as `connect` does.
+    `request` has the container, name, aliases and address. Raises as `connect` does.
     """
     if not network.spec.attachable:
         raise FailedPrecondition(
@@ -63,7 +63,7 @@ def connect_own(seen: Snapshot, network: Network, node: Node, wish: Attachment) 
 
 
 def disconnect_own(seen: Snapshot, network: Network, container_id: str, *, node_id: str | None) -> Plan:
-    """Raises FailedPrecondition unless the container has a place; with a `node_id`, on that node."""
+    """Raises FailedPrecondition unless the container is attached; if `node_id` is given, on that node."""
     attachment, told = seen.find(Attachment, attachment_id(container_id, network.id)), network.spec.name
     if attachment is None or node_id not in (None, attachment.node_id):
         raise FailedPrecondition(
@@ -142,7 +142,7 @@ def _check_carried(node: Node, network: Network) -> None:
 
 
 def _wished(seen: Snapshot, network: Network, text: str) -> str:
-    """Return an address that somebody has named. It may lie outside the network's range, where no task ever gets it."""
+    """Validate a requested address. It may lie outside the network's IP range, where no task ever gets it."""
     address, subnet, told = parse_address(text), parse_subnet(network.subnets[0].subnet), network.spec.name
     if address not in subnet or address in (subnet.network_address, subnet.broadcast_address):
         raise InvalidArgument(

@@ -1,7 +1,7 @@
-"""Which running tasks break what their service wishes at present: limits per node and affinities (pure).
+"""Find running tasks that violate their service's current per-node limit or affinities (pure).
 
-A change of where tasks may run restarts nothing, except on nodes whose constraints it breaks. So a limit that was
-lowered, or an affinity that was added, holds for tasks to come; those that run are told of, with the way to enforce it.
+A placement change restarts nothing, except on nodes that violate the new constraints. So a lowered limit or an added
+affinity applies only to future tasks. Running tasks that violate it are reported, with the command that enforces it.
 """
 
 from collections import Counter
@@ -16,7 +16,7 @@ from pyswarm.proto.model.states import TaskState
 
 
 def breaches(seen: Snapshot, service: Service) -> tuple[str, ...]:
-    """Return a part of a sentence for each wish that running tasks of the service break."""
+    """Return a clause for each placement rule that running tasks of the service violate."""
     placement = service.spec.task_template.placement
     if not placement.max_replicas and not placement.affinities:
         return ()
@@ -33,14 +33,14 @@ def breaches(seen: Snapshot, service: Service) -> tuple[str, ...]:
 
 
 def how_to_enforce(service: Service) -> str:
-    return f"`pyswarm service update --force {service.spec.name}` places its tasks anew, one after the other"
+    return f"`pyswarm service update --force {service.spec.name}` places its tasks again, one after the other"
 
 
 def _breaking(seen: Snapshot, service: Service, running: list[Task], affinity: Affinity) -> int:
     meant = Meant().by(affinity, seen)
     there = Counter(_place(seen, task, affinity) for id in meant for task in _running(seen, id))
     own = service.id in meant
-    # One that shall be near to its like may be the first of them.
+    # A task with an affinity for its own service may be the first of them.
     is_alone = own and there.total() == 1
     count = 0
     for task in running:

@@ -1,7 +1,8 @@
-"""Decide what an operator's change of the cluster's settings does to the cluster object (pure).
+"""Plan an update of the cluster's settings (pure).
 
-The unlock key is there exactly while the spec says autolock: made when the lock is turned on, and anew on request. How
-long certificates last is remembered beyond a change: those of removed nodes must be refused until the last has expired.
+The unlock key exists exactly while the spec has autolock: it is created when autolock is turned on, and rotated on
+request. A longer certificate lifetime is remembered after it is shortened, because the certificates of removed nodes
+must be rejected until the last has expired.
 """
 
 from msgspec.structs import replace
@@ -47,7 +48,7 @@ def update_cluster(
 
 
 def _as_born(born: ClusterSpec, spec: ClusterSpec) -> ClusterSpec:
-    """Return `spec` with what cannot change as it is stored: clients that do not know of it leave it empty."""
+    """Return `spec` with the immutable fields as they are stored: clients that do not know them leave them empty."""
     for what, wished, present in (
         ("address pools", spec.default_address_pools, born.default_address_pools or DEFAULT_ADDRESS_POOLS),
         ("mask length of subnets", spec.subnet_size, born.subnet_size or DEFAULT_SUBNET_SIZE),

@@ -1,8 +1,9 @@
-"""Images that the cluster keeps itself: taking one in, choosing and replacing its keepers, letting it go (pure).
+"""Images stored in the cluster itself: push, choose and replace their holders, and remove them (pure).
 
-A keeper that is down is given a successor at once, and stays a keeper until enough others have the image: it may be the
-only one that does. One that is up and does not get the image in time is given a successor, too, and goes on trying:
-the first three that have it remain.
+`keepers` are the nodes assigned to hold an image; `holders` are those of them that have confirmed it. An assigned node
+that is down gets a replacement at once, but stays assigned until enough others have the image, because it may have the
+only copy. One that is up but does not get the image in time also gets a replacement, and keeps trying: the first three
+that have it remain.
 """
 
 from collections.abc import Callable, Collection
@@ -19,11 +20,11 @@ from pyswarm.proto.model.states import Availability, NodeState
 
 KEEPERS: Final = 3
 KEEPERS_MAX: Final = 12
-"""When so many cannot get an image, the fault lies with those that have it."""
+"""If this many nodes cannot get an image, the fault lies with those that have it."""
 FETCH_SECONDS: Final = 30.0
-"""So long keepers have to get an image, and a second more for each megabyte, from its last change on."""
+"""How long assigned nodes have to fetch an image after its last change, plus a second for each megabyte."""
 FORMER_STAYS_SECONDS: Final = 600.0
-"""What a tag meant before stays so long at least: a service may be about to be written with it."""
+"""A tag's previous image is retained at least this long: a service that uses it may be about to be written."""
 
 _SAME_ARCHITECTURE: Final = {"x86_64": "amd64", "aarch64": "arm64", "armv7l": "arm"}
 
@@ -37,7 +38,7 @@ def name_of(text: str) -> str:
 
 
 def images_called(seen: Snapshot, text: str) -> tuple[ClusterImage, ...]:
-    """Return what a name stands for, and stood for; with a digest, that one alone. Raises InvalidReference."""
+    """Return a name's current and former images; with a digest, only that one. Raises InvalidReference."""
     reference = parse_reference(text)
     found = seen.found_by(ClusterImage, "base", replace(reference, digest="").familiar)
     return tuple(image for image in found if reference.digest in ("", image.digest))
@@ -46,7 +47,7 @@ def images_called(seen: Snapshot, text: str) -> tuple[ClusterImage, ...]:
 def push_image(
     seen: Snapshot, name: str, digest: str, *, size_bytes: int, node_id: str, now: float, serving: Collection[str]
 ) -> Plan:
-    """Have a name stand for an image that a node has; its other keepers are of those `serving`.
+    """Point a name at an image that a node has. Its other holders are chosen from the nodes in `serving`.
 
     Raises InvalidReference, NotFound.
     """
@@ -88,17 +89,17 @@ def check_for_all(seen: Snapshot, architecture: str, older: Collection[str]) -> 
 
 
 def confirm_image(seen: Snapshot, digest: str, node_id: str, *, has_it: bool) -> Plan:
-    """Take a keeper's word. That of any other node changes nothing."""
+    """Record whether an assigned node has the image. A report from any other node changes nothing."""
     changes = [
         Update(replace(image, holders=_with(image.holders, node_id) if has_it else _without(image.holders, {node_id})))
         for image in seen.found_by(ClusterImage, "node", node_id)
         if image.digest == digest and (node_id in image.holders) != has_it
     ]
-    return Plan(tuple(changes), why="a keeper has told of its image")
+    return Plan(tuple(changes), why="an image holder has reported on its image")
 
 
 def remove_images(seen: Snapshot, text: str) -> Plan:
-    """Let go of what a name stands and stood for. Raises NotFound; FailedPrecondition while a service runs it."""
+    """Remove a name's current and former images. Raises NotFound, and FailedPrecondition while a service runs one."""
     images = images_called(seen, text)
     if not images:
         raise NotFound(f"the cluster keeps no image {text}", remedy="`pyswarm image ls --cluster` lists them.")
@@ -112,7 +113,7 @@ def remove_images(seen: Snapshot, text: str) -> Plan:
 
 
 def keep_images(seen: Snapshot, serving: Collection[str], *, now: float) -> Plan:
-    """Give every image its keepers, from the nodes that are `serving` others; delete former ones that nobody needs."""
+    """Assign holders to every image from the nodes in `serving`, and delete former images that no service needs."""
     images = list(seen.all(ClusterImage))
     used = _used(seen, with_rollbacks=True) if any(image.former_since for image in images) else {}
     choose = _chooser(seen, serving)
@@ -132,7 +133,7 @@ def keep_images(seen: Snapshot, serving: Collection[str], *, now: float) -> Plan
                 kept = replace(image, keepers=(*image.keepers, *choose(image.keepers, lacking)))
         if kept != image:
             changes.append(Update(kept))
-    return Plan(tuple(changes), min(moments, default=None), "images of the cluster are to have three keepers")
+    return Plan(tuple(changes), min(moments, default=None), "cluster images are to have three holders")
 
 
 def is_up(node: Node | None) -> bool:
@@ -154,13 +155,15 @@ def _with_keepers(
 
 
 def _lacking(seen: Snapshot, image: ClusterImage) -> int:
-    """Return how many more keepers could help: none while nobody is up who could give them the image."""
+    """Return how many more assigned nodes could help: none while no node that has the image is up."""
     safe = sum(is_up(seen.node(holder)) for holder in image.holders)
     return max(0, min(KEEPERS - safe, KEEPERS_MAX - len(image.keepers))) if safe else 0
 
 
 def _chooser(seen: Snapshot, serving: Collection[str]) -> Callable[[Collection[str], int], list[str]]:
-    """Return what chooses so many nodes besides some: those that keep least, in turn, and none that is drained."""
+    """Return a function that picks `count` further nodes: those with the fewest images, round-robin, and
+    none drained.
+    """
     ranked: list[str] | None = None
     turn = 0
 

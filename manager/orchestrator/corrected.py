@@ -1,9 +1,9 @@
-"""Give a task that waits for a node what its service wishes at present (pure).
+"""Move a task that still waits for a node to its service's current spec version (pure).
 
-Where a task may run is no part of what it runs: a running task stays where it is when that changes, and no update has
-to come by. But one that waits would wait for a constraint, an affinity or a limit per node that is corrected already.
-It was never sent anywhere, so it takes up the present version where it stands, however that came about and whatever
-holds the service's update up. What changes the container as well is an update's matter (update.py).
+Placement is not part of what a task runs: a running task stays where it is when placement changes, and no update is
+needed. But a pending task would keep waiting for a constraint, affinity or per-node limit that has already been
+corrected. Since it was never sent to a node, it adopts the current version in place, however that version came about
+and even if the service's update is held up. Changes that also affect the container are handled by update.py.
 """
 
 from msgspec.structs import replace
@@ -20,7 +20,7 @@ def taken_up(seen: Snapshot, service: Service, task: Task) -> Task:
     if task.spec_version == service.spec_version or task.state >= TaskState.ASSIGNED or not task.is_live:
         return task
     revision = seen.revision_of(task)
-    # One that is held back (start_order.py) is whatever its service wishes: no update waits for it to run.
+    # A task that is held back (start_order.py) always adopts the current version: no update waits for it to run.
     if task.state is not TaskState.NEW and (revision is None or not runs_the_same(revision, service)):
         return task
     return replace(task, spec_version=service.spec_version)

@@ -1,9 +1,9 @@
-"""Decide when a scheduled job runs next, and what its runs need (pure).
+"""Cron scheduling: decide when a scheduled job runs next, and reconcile its runs (pure).
 
-A run begins with a change of the service that also says up to which moment the schedule has been followed: whoever
-leads, no moment is dealt with twice. Each run is then carried out as a job's (jobs.py). A moment that comes while an
-earlier run is active is skipped, run beside it, or takes its place; one that nobody could follow in time is skipped
-once the window for missed runs is over. Runs that ended are remembered as far as the schedule says.
+A run begins with a change of the service that also records how far the schedule has been processed, so no scheduled
+time is handled twice, whichever manager leads. Each run is then reconciled as a job (jobs.py). A run that is due while
+an earlier one is active is skipped, runs beside it, or replaces it. A run that no leader started in time is skipped
+once the window for missed runs is over. Finished runs are retained up to the schedule's history limits.
 """
 
 from collections import defaultdict
@@ -23,12 +23,13 @@ from pyswarm.proto.model.spec import CronSchedule
 from pyswarm.proto.model.states import Concurrency, JobState, TaskState
 
 CLOCK_SECONDS_MAX = 3600.0
-"""A schedule that was followed further into the future than this was followed by a clock that was wrong. Less is waited
-for: the moments in between have had their runs."""
+"""A schedule that was processed further into the future than this was processed with a wrong clock. A smaller lead is
+waited out, because the times in between have had their runs.
+"""
 
 
 class _Turn(Struct, frozen=True):
-    """The service as the schedule wants it now; `look_again_at` is the schedule's next moment."""
+    """The service after advancing its schedule; `look_again_at` is the next scheduled time."""
 
     service: Service
     look_again_at: float | None
@@ -36,7 +37,7 @@ class _Turn(Struct, frozen=True):
 
 
 def reconcile_scheduled(seen: Snapshot, service: Service, *, now: float, new_id: NewId) -> Plan:
-    """Return the next changes of a scheduled job. Deciding again on the result settles until its next moment."""
+    """Return the next changes of a scheduled job. Repeated calls converge until its next scheduled time."""
     schedule = service.spec.schedule
     assert schedule is not None
     turn = _turn(service, schedule, now)
@@ -74,7 +75,7 @@ def _turn(service: Service, schedule: CronSchedule, now: float) -> _Turn:
         forced = replace(status, forced=service.spec.task_template.force_update)
         return _Turn(_begun(replace(service, cron=forced), schedule, 0.0, now), None, "the operator runs it by hand")
     if schedule.suspended:
-        # Moments of the suspension are not missed: counting begins anew when it ends.
+        # Times during the suspension do not count as missed: the schedule restarts when it ends.
         return _Turn(replace(service, cron=CronStatus(forced=status.forced)), None, "the schedule is suspended")
     if not status.since:
         return _Turn(replace(service, cron=replace(status, since=now)), next_moment(schedule, now), "it is scheduled")
@@ -128,6 +129,6 @@ def _remembered(schedule: CronSchedule, runs: Sequence[JobStatus]) -> tuple[JobS
 
 
 def _stopped(tasks: Iterable[Task], why: str) -> list[Change]:
-    """Tell tasks to stop that still run, and let go those that ended badly: the reaper counts them."""
+    """Shut down running and failed tasks, so that the reaper counts them."""
     found = [t for t in tasks if t.is_wanted and t.state is not TaskState.COMPLETE]
     return [Update(desire(task, TaskState.SHUTDOWN, why)) for task in found]

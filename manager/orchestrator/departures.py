@@ -1,6 +1,6 @@
-"""Decide how nodes go without an administrator: one that drains itself, and those that stay down (pure).
+"""Nodes that leave without an administrator: self-drain, and automatic removal of nodes that stay down (pure).
 
-What a removal changes is nodes.py's, how tasks leave a drained node relocate.py's.
+nodes.py plans the removal itself, and relocate.py moves tasks off a drained node.
 """
 
 from collections.abc import Collection
@@ -19,18 +19,20 @@ from pyswarm.proto.model.states import Availability, Role, TaskState
 from pyswarm.proto.silence import COMING_UP_SECONDS_MAX
 
 NEVER_CAME_SECONDS = 2 * COMING_UP_SECONDS_MAX
-"""By then the machine has given its attempt to join up, and its key with it: it waits for a manager and a session."""
+"""By then the machine has abandoned its join attempt, and its key with it. It waits once for a manager and once for a
+session.
+"""
 
 _ON_THE_WAY_SECONDS = 1.0
-"""By so much one deadline may seem to differ from request to request."""
+"""How much the same deadline may appear to differ from request to request."""
 
 _KEPT = "; not removed: "
 
 
 def drain_itself(seen: Snapshot, node_id: str, *, seconds: float | None, now: float) -> Plan:
-    """Drain a node at its own wish, within `seconds` or else its drain timeout. Raises NotFound.
+    """Drain a node at its own request, within `seconds` or else its drain timeout. Raises NotFound.
 
-    A drain that is under way is only ever hurried, so that asking again changes nothing.
+    A drain in progress can only be shortened, so a repeated request changes nothing.
     """
     node = seen.node(node_id)
     if node is None:
@@ -49,9 +51,9 @@ def tasks_left_on(seen: Snapshot, node_id: str) -> int:
 
 
 def remove_if_dead(seen: Snapshot, node_id: str, *, voters: Collection[str], heard_since: float, now: float) -> Plan:
-    """Remove a node that has been down for as long as the cluster allows, or have its status say why it stays.
+    """Remove a node that has been down for as long as the cluster allows, or record in its status why it stays.
 
-    `voters` are the nodes in the consensus group. Time before `heard_since`, when this leader began, does not count: a
+    `voters` are the nodes in the Raft group. Time before `heard_since`, when this leader began, does not count: a
     cluster that was switched off as a whole must not lose the nodes that boot after its managers.
     """
     node, cluster = seen.node(node_id), seen.cluster
@@ -71,14 +73,14 @@ def remove_if_dead(seen: Snapshot, node_id: str, *, voters: Collection[str], hea
         else:
             return replace(remove_node(seen, node.id, force=False, now=now), why=f"it was down for {allowed:g} s")
     elif allowed:
-        return Plan()  # what an earlier leader has said of it holds until this one has counted
+        return Plan()  # an earlier leader's message stays until this leader has waited the full time
     if message == node.status.message:
         return Plan()
     return Plan((Update(replace(node, status=replace(node.status, message=message))),), why=message)
 
 
 def _never_came(node: Node) -> bool:
-    """Who asks for a certificate tells a host name alone; every session tells the rest."""
+    """A certificate request carries only a host name; the rest of the description comes with the first session."""
     return not node.description.engine_version and not node.description.platform.os
 
 

@@ -1,7 +1,7 @@
-"""Remember where the data of a service's slots is, for when its tasks are forgotten (pure).
+"""Record the volume location of each slot of a service, so that it outlives the task history (pure).
 
-The scheduler (`scheduler/home.py`) finds it by the tasks that ran last as long as there are any. They are few that the
-history keeps, and none of a service that was removed: a stack that is deployed again finds its data by this.
+The scheduler (`scheduler/home.py`) finds the location from the tasks that ran last, as long as there are any. The
+history keeps only a few, and none of a removed service, so a redeployed stack finds its data through these records.
 """
 
 from collections.abc import Collection, Iterable
@@ -15,14 +15,14 @@ from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import Service, VolumeHome
 
 REMOVED_MAX = 1_000
-"""Slots of removed services whose data is remembered, the last ones: some clusters make new services by the hour."""
+"""How many slots of removed services keep their record, the most recent ones: some clusters create services hourly."""
 
 FORMER_VOLUMES_MAX = 16
 """Volumes that a slot no longer mounts and that are still remembered, the most recent ones."""
 
 
 def forget_homes(seen: Snapshot, going: Iterable[Service]) -> tuple[Change, ...]:
-    """Return what is to be forgotten when these services are removed, so that the store does not grow for ever."""
+    """Return the records to delete when these services are removed, so that the store does not grow without bound."""
     if seen.count("home") <= REMOVED_MAX:
         return ()
     names = {service.spec.name for service in going}
@@ -37,7 +37,7 @@ def _is_left_by_its_service(seen: Snapshot, home: VolumeHome, going: Collection[
 
 
 def remember_homes(seen: Snapshot, service: Service) -> tuple[Change, ...]:
-    """Return what has to be written so that each slot's data is remembered where it is."""
+    """Return the changes that bring the recorded volume location of each slot up to date."""
     template = service.spec.task_template
     if service.spec.mode.is_per_node or not keeps_data(template):
         return ()

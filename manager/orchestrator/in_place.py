@@ -1,8 +1,8 @@
-"""Which versions of its secrets and configs a running task holds (pure).
+"""In-place updates of secrets and configs: which versions a running task has (pure).
 
-A task's revision names versions and never changes. A file that its service has replaced in place is the exception: a
-task of an earlier revision holds there what the service names now. So its assignment is the revision with those
-references exchanged, nothing of that calls for another task, and the versions it held before may go.
+A task's revision names versions and never changes. The exception is a file that the service has replaced in place: for
+that file, a task of an earlier revision has the version that the service names now. Its assignment is the revision with
+those references exchanged. No new task is needed, and the previous versions may be removed.
 """
 
 from collections.abc import Mapping

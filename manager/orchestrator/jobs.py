@@ -1,10 +1,10 @@
-"""Decide what a job's set of tasks should gain or lose next (pure).
+"""Reconcile jobs: decide which tasks a replicated or global job should create or stop next (pure).
 
 A job runs to completion: a replicated job until each of its `total_completions` slots has a completed task, at most
-`max_concurrent` at once; a global job until every matching node has. Each change of its spec begins a new iteration,
-whose tasks alone count. A task that fails is run again as the restart policy says ("any" means on-failure here); one
-whose node is lost or drained is run elsewhere at once and that is no attempt. Slots are numbered from 1, as
-everywhere. Services that run for ever belong to reconcile.py.
+`max_concurrent` at once; a global job until every matching node has one. Each change of its spec begins a new
+iteration, and only that iteration's tasks count. A failed task is retried according to the restart policy ("any" means
+on-failure here). A task whose node is lost or drained is run elsewhere at once, which does not count as an attempt.
+Slots are numbered from 1, as everywhere. Long-running services are handled in reconcile.py.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
@@ -27,14 +27,16 @@ from pyswarm.proto.model.states import Availability, JobState, NodeState, Restar
 
 
 class _Wish(Struct, frozen=True):
-    """Whether a slot wants a task; `not_before` (seconds since the epoch) None: never again, for the reason `why`."""
+    """A slot's request for a task, not before `not_before` (seconds since the epoch). None means never, because of
+    `why`.
+    """
 
     not_before: float | None
     why: str
 
 
 class RunPlan(Struct, frozen=True):
-    """The next changes of one run's tasks, and how the run stands after them."""
+    """The next changes of one run's tasks, and the run's status after them."""
 
     changes: tuple[Change, ...]
     status: JobStatus
@@ -53,7 +55,7 @@ def reconcile_job(seen: Snapshot, service: Service, *, now: float, new_id: NewId
 
 
 def plan_run(seen: Snapshot, service: Service, tasks: Mapping[str, Task], *, now: float, new_id: NewId) -> RunPlan:
-    """Return what the service's present run needs; those of `tasks` that are of other runs are told to stop."""
+    """Return the changes for the service's current run. Tasks of other runs among `tasks` are shut down."""
     conditions = ConditionPolicy(seen, service, now=now)
     kept = {id: _kept(seen, service, task, conditions) for id, task in tasks.items()}
     changes: list[Change] = [Update(task) for id, task in sorted(kept.items()) if task != tasks[id]]
@@ -78,7 +80,7 @@ def completed_slots(service: Service, tasks: Iterable[Task]) -> frozenset[SlotKe
 
 
 def _kept(seen: Snapshot, service: Service, task: Task, conditions: ConditionPolicy) -> Task:
-    """Return the task as it is to be: told to stop when it is of an earlier run, or may not stay where it is."""
+    """Return the task with its new desired state: shut down if it is of an earlier run or may not stay on its node."""
     is_surplus = task.job_iteration != service.job_status.iteration or not _is_wanted_slot(service, task)
     if is_surplus or (task.is_wanted and task.state.is_terminal):
         why = f"run {service.job_status.iteration} of the job has begun" if is_surplus else "it has ended"
@@ -102,7 +104,7 @@ def _slots_of_iteration(service: Service, tasks: Iterable[Task]) -> Mapping[Slot
 
 
 def _wishes(seen: Snapshot, service: Service, slots: Mapping[SlotKey, Slot], now: float) -> Mapping[SlotKey, _Wish]:
-    """Return what each slot wants that is neither complete nor filled nor still being emptied."""
+    """Return the request of each slot that is not complete, filled or still being emptied."""
     return {
         key: _wish(service, slots.get(key), now)
         for key in _open_slots(seen, service, slots)
@@ -139,7 +141,7 @@ def _wish(service: Service, slot: Slot | None, now: float) -> _Wish:
     if newest.state.is_failure:
         verdict = after_death(slot, newest, policy, now=now)
     else:
-        # It was stopped, or nobody can tell because its node is lost: no fault of its own.
+        # It was stopped, or its outcome is unknown because its node is lost. Neither is its own fault.
         verdict = after_loss(policy, now=now, why=f"task {newest.id} could not finish where it was")
     return _Wish(verdict.start_after, verdict.why)
 
@@ -152,7 +154,7 @@ def _policy(service: Service) -> RestartPolicy:
 
 
 def _room(seen: Snapshot, service: Service, slots: Mapping[SlotKey, Slot]) -> int | None:
-    """Return how many tasks may be added now, beside those that run, if only until they have stopped; None: any."""
+    """Return how many tasks may be added now, counting those that are still stopping; None for no limit."""
     job = service.spec.mode.replicated_job
     if job is None or job.max_concurrent == 0:
         return None
@@ -176,7 +178,7 @@ def _new_task(service: Service, key: SlotKey, id: str, why: str, now: float, att
 
 
 def _status(service: Service, still_open: Sequence[_Wish | None], now: float) -> JobStatus:
-    """Return how the run stands; `still_open` has the wish of each slot that is not complete, None while it is busy."""
+    """Return the run's status. `still_open` has the request of each incomplete slot, None while the slot is busy."""
     status = service.job_status
     started = status.started_at or now
     given_up = [wish for wish in still_open if wish is not None and wish.not_before is None]

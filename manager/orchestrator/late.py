@@ -1,14 +1,14 @@
-"""What of a decision still holds on a later view, and how much of it is written at once (pure).
+"""Revalidate a plan against a newer snapshot, and split it into Raft entries by slot (pure).
 
-Deciding about a large service takes a while, and its tasks move on meanwhile. What was decided about a slot of which
-any task has moved may be wrong now: it is left out and decided again, and so is everything when the service itself has
-changed. The rest is written as decided: slots do not depend on each other but for how many may be disturbed at once,
-and to disturb fewer is always allowed. Canary steps make them depend on each other: a slot may be taken because
-another lost its canary, so of such a service all is decided again. How far a task has come on its way to RUNNING is no
-such move.
+Deciding on a large service takes a while, and its tasks change meanwhile. The decision on a slot in which any task has
+changed may now be wrong, so it is dropped and made again; the whole plan is dropped if the service itself has changed.
+The rest is written as decided: slots depend on each other only through the number that may be disrupted at once, and
+disrupting fewer is always allowed. Canary steps do make slots interdependent, since one may be taken because another
+lost its canary, so such a service is decided again entirely. A task's progress towards RUNNING does not count as a
+change.
 
-What was decided about one slot is written together. Half of it would be taken for something else if the rest never
-came: a task that was told to stop and has no successor says that its slot was given up.
+The changes for one slot are written atomically, because half of them would be misread: a task that was shut down and
+has no successor means that its slot was given up.
 """
 
 from collections import defaultdict
@@ -35,12 +35,13 @@ def still_valid(
     own: Collection[tuple[str, int]] = (),
     touched: Collection[str] | None = None,
 ) -> tuple[Change, ...]:
-    """Return those of `changes`, decided about a service on the view `then`, that hold on the view `now`, made for it.
+    """Return those of a service's `changes`, decided on snapshot `then`, that are still valid on `now`, rebased onto
+    it.
 
-    What the decision itself has written meanwhile was reckoned with: `own` are ids and the versions that they got. A
-    version alone does not tell, because the writes of others may have travelled in the same entry.
-    `touched` are the service's tasks of which anything was written between the views: with them this costs what has
-    happened, without them a walk over all tasks of the service.
+    The plan's own writes are not conflicts: `own` are their ids and resulting versions. A version alone is not enough,
+    because other writes may have shared the same Raft entry. `touched` are the service's tasks that were written
+    between the two snapshots. With them the cost is proportional to the changes; without them, all of the service's
+    tasks are compared.
     """
     if then.version == now.version:
         return tuple(changes)
@@ -58,18 +59,19 @@ def still_valid(
 
 
 class Meanwhile:
-    """Which tasks of a service were written since a decision about it: each commit is looked at once, however many
-    parts of the decision are judged."""
+    """Tracks which tasks of a service were written since a plan was made. Each commit is examined once, however many
+    parts of the plan are validated.
+    """
 
     def __init__(self, service_id: str, then: Snapshot) -> None:
         self.version = then.version
-        """Up to here all is known."""
+        """All commits up to this version have been examined."""
         self.service_id = service_id
         self.then = then
         self._touched: defaultdict[SlotKey, set[str]] = defaultdict(set)
 
     def note(self, tasks: Iterable[Task], *, version: int) -> None:
-        """Take in all tasks that were written up to a version, of any service."""
+        """Record the tasks, of any service, that were written up to `version`."""
         service = self.then.service(self.service_id)
         for task in tasks:
             if task.service_id == self.service_id:
@@ -87,7 +89,7 @@ class Meanwhile:
 
 
 def by_slot(changes: Sequence[Change], service_id: str, then: Snapshot) -> tuple[Change, ...]:
-    """Return `changes` with those about one slot side by side, where its first one was; so those about no task."""
+    """Return `changes` grouped by slot, in order of first appearance. Changes that concern no task form one group."""
     service = then.service(service_id)
     slots: dict[SlotKey | None, list[Change]] = {}
     for change in changes:
@@ -96,7 +98,9 @@ def by_slot(changes: Sequence[Change], service_id: str, then: Snapshot) -> tuple
 
 
 def first_part(changes: Sequence[Change], service_id: str, then: Snapshot) -> tuple[Change, ...]:
-    """Return as many of `changes`, which are in the order of `by_slot`, as fit one entry without a part of a slot."""
+    """Return the longest prefix of `changes`, ordered by `by_slot`, that fits one Raft entry without
+    splitting a slot.
+    """
     part = next(parts(changes, bytes_max=TOGETHER_BYTES))
     service, end = then.service(service_id), len(part)
     if end < len(changes) and (cut := _slot_of(changes[end], service, then)) is not None:
@@ -108,7 +112,7 @@ def first_part(changes: Sequence[Change], service_id: str, then: Snapshot) -> tu
 def is_news(old: Task, new: Task) -> bool:
     """Whether a change of a task may change what is decided about its service.
 
-    How far a task has come on its way to RUNNING does not: most of what agents report says only that.
+    Progress towards RUNNING does not, and that is most of what agents report.
     """
     if old.version == new.version:
         return False
@@ -122,9 +126,9 @@ def _is_on_its_way(task: Task) -> bool:
 
 
 def _made_for(now: Snapshot, change: Change, then: Snapshot) -> Change | None:
-    """Return a change of a task that has come further on its way as a change of what it is now.
+    """Rebase a change onto the current version of a task that has progressed in its startup.
 
-    None for one that was to change how far it has come.
+    Returns None for a change that would have altered the task's status.
     """
     if not isinstance(change, Update) or not isinstance(change.object, Task):
         return change

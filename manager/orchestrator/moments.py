@@ -1,14 +1,14 @@
-"""What stored moments mean after a clock was set back (pure).
+"""Interpret stored timestamps after a clock was set back (pure).
 
-Moments are stamped by the leader of the time. One whose clock was ahead, until it was set right or another manager
-leads, leaves moments that lie in the future: waited for as they stand, a restart or an update would rest for as long as
-the clock was wrong.
+Timestamps are written by the leader of the time. A leader whose clock was ahead leaves timestamps that lie in the
+future once the clock is corrected or another manager leads. Waiting for them would stall a restart or an update for as
+long as the clock was off.
 """
 
 SKEW_SECONDS = 60.0
-"""How far the clocks of two managers may differ: a moment this little ahead is waited for."""
+"""How far the clocks of two managers may differ. A timestamp no further ahead than this is waited for."""
 
 
 def passed(moment: float, *, now: float) -> float:
-    """Return a moment at which something happened; long ago when it cannot have happened yet."""
+    """Return the timestamp of a past event, or 0 if it lies too far in the future to be true."""
     return moment if moment <= now + SKEW_SECONDS else 0.0

@@ -1,7 +1,7 @@
-"""Decide when networks and attachments go (pure).
+"""Plan the removal and pruning of networks, and the cleanup of stale attachments (pure).
 
-Only what is to stay keeps a network from being removed. Tasks that were told to stop still need it, so until they have
-ended it is going: its name is free, its subnet is not, and the leader deletes it then (leader/networks.py).
+Only users that are meant to stay prevent a network's removal. Tasks that are stopping still need it, so until they have
+ended it is marked `is_going`: its name is free but its subnet is not. The leader then deletes it (leader/networks.py).
 """
 
 from collections.abc import Iterable, Sequence
@@ -71,10 +71,10 @@ def removed_network(seen: Snapshot, network: Network) -> tuple[Change, ...]:
 
 
 def tidy(seen: Snapshot) -> tuple[Plan, tuple[Task, ...]]:
-    """Delete the going networks that nothing runs on any more, and the attachments of containers that have ended.
+    """Delete removed networks that nothing runs on any more, and the attachments of containers that have ended.
 
-    Also returns the tasks that are waited for: nothing more can go before one of them, or its node, has changed.
-    The end of a container of one's own is told by its node; its attachment also goes with that node.
+    Also returns the awaited tasks: nothing more can be deleted until one of them, or its node, changes. The end of a
+    standalone container is reported by its node; its attachment is also deleted with that node.
     """
     changes: dict[Change, None] = {}
     awaited: list[Task] = []
@@ -105,7 +105,7 @@ def listed(kind: str, names: Sequence[str]) -> str:
 
 
 def _last_task(seen: Snapshot, network: Network) -> Task | None:
-    """Return a task that still needs the network: the last, since they are told to stop in the order of slots."""
+    """Return a task that still needs the network: the last one, since they are stopped in slot order."""
     connected = (seen.task(each.container_id) for each in seen.found_by(Attachment, "network", network.id))
     tasks = [task for task in chain(connected, tasks_on(seen, network.id)) if task is not None]
     return next((task for task in reversed(tasks) if may_still_run(seen, task)), None)

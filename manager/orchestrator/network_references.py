@@ -1,4 +1,4 @@
-"""Find the networks that a service names (pure): their ids are filled in when it is written, as for secrets."""
+"""Resolve the networks that a service spec names (pure). Their ids are filled in when it is written, as for secrets."""
 
 from typing import Final
 
@@ -14,7 +14,7 @@ from pyswarm.proto.model.objects import Network, Revision, Service
 from pyswarm.proto.model.spec import ServiceSpec
 
 SHORT_ID_LENGTH: Final = 12
-"""What lists show of an id. Less is taken for a name: a network that is missing must not turn out to be another."""
+"""The length of ids in listings. Anything shorter is a name, so that a missing network cannot match another's id."""
 
 
 def awaits_upgrade(seen: Snapshot) -> bool:
@@ -49,8 +49,11 @@ def with_networks(seen: Snapshot, spec: ServiceSpec, *, is_rollback: bool = Fals
 
 
 def networks_taken_back(seen: Snapshot, service: Service, spec: ServiceSpec) -> tuple[Snapshot, tuple[Change, ...]]:
-    """Return what brings back the going networks of an earlier spec that the service's tasks have not left yet, and
-    the view with that. A deploy prunes a network before it is known whether the update away from it succeeds."""
+    """Undo the removal of an earlier spec's networks that the service's tasks have not left yet. Return the snapshot
+    with these changes, and the changes.
+
+    A deploy prunes a network before it is known whether the update away from it succeeds.
+    """
     going = [n for n in networks_of(seen, spec.task_template) if n.is_going and not seen.named(Network, n.spec.name)]
     if not going:
         return seen, ()

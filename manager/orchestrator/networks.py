@@ -1,6 +1,6 @@
-"""Decide what creating networks changes (pure). A network never changes; how it ends is network_ends.py's matter.
+"""Plan the creation of networks (pure). Networks are immutable; their removal is in network_ends.py.
 
-Specs come in validated (proto/codec/validate_network.py); names and subnets are judged here.
+Specs arrive validated (proto/codec/validate_network.py); names and subnets are checked here.
 """
 
 from collections.abc import Sequence
@@ -23,7 +23,7 @@ OPTIONS_HEEDED: Final = frozenset({ENCRYPTED_OPTION, MTU_OPTION})
 
 
 class NetworkStep(Struct, frozen=True):
-    """What becomes of one network, and the word for that."""
+    """The outcome for one network; `action` is the word that is shown for it."""
 
     network: Network
     action: str
@@ -43,9 +43,9 @@ def create_network(seen: Snapshot, spec: NetworkSpec, *, new_id: NewId) -> tuple
 
 
 def new_networks(seen: Snapshot, wishes: Sequence[NetworkSpec], *, new_id: NewId) -> list[NetworkStep]:
-    """Return a step for each of the networks, whose names are free. One that is going with the same spec comes back.
+    """Return a step for each network; their names must be free. One being removed is restored if it has the same spec.
 
-    Raises NotUpgradedYet, NotFound for a configuration that is missing, and what `Subnets` raises.
+    Raises NotUpgradedYet, NotFound for a missing configuration network, and what `Subnets` raises.
     """
     if not wishes:
         return []
@@ -56,7 +56,7 @@ def new_networks(seen: Snapshot, wishes: Sequence[NetworkSpec], *, new_id: NewId
         going.setdefault(network.spec.name, []).append(network)
     back = [next((n for n in going.get(spec.name, ()) if not differing(n.spec, spec)), None) for spec in specs]
     subnets = Subnets(seen)
-    # All that are named first: one that is chosen must not take theirs.
+    # Reserve all requested subnets first, so that an automatically chosen one cannot take them.
     for spec, old in zip(specs, back, strict=True):
         if old is None and not spec.config_only:
             subnets.reserve(spec)
@@ -64,7 +64,7 @@ def new_networks(seen: Snapshot, wishes: Sequence[NetworkSpec], *, new_id: NewId
 
 
 def configured(seen: Snapshot, spec: NetworkSpec) -> NetworkSpec:
-    """Return the spec with what its configuration network says. Raises NotFound, InvalidArgument."""
+    """Return the spec with the settings of its configuration network. Raises NotFound, InvalidArgument."""
     if not spec.config_from:
         return spec
     base = seen.named(Network, spec.config_from) or seen.find(Network, spec.config_from)
@@ -90,7 +90,7 @@ def configured(seen: Snapshot, spec: NetworkSpec) -> NetworkSpec:
 
 
 def differing(one: NetworkSpec, other: NetworkSpec) -> list[str]:
-    """Return the names of the members in which two specs mean something else."""
+    """Return the names of the fields in which two specs differ in meaning."""
     one, other = (replace(s, name=name_key(s.name), driver=s.driver or OVERLAY) for s in (one, other))
     return [name for name in one.__struct_fields__ if getattr(one, name) != getattr(other, name)]
 

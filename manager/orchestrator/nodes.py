@@ -1,6 +1,6 @@
-"""Decide what removing nodes, and moving managers, changes (pure).
+"""Plan the removal of nodes, and changes of the managers' addresses (pure).
 
-The node, its tasks and its certificate go in one plan (swarm mistake 49).
+The node, its tasks and its certificate are handled in one plan (swarm mistake 49).
 """
 
 from collections.abc import Mapping
@@ -17,8 +17,9 @@ from pyswarm.proto.model.states import Role, TaskState
 BLACKLIST_GRACE_SECONDS = 7 * 24 * 3600.0
 
 FOR_GOOD = 1e12
-"""Seconds since 1970 that no clock will show. A manager that was removed is told so whenever it comes back: by its own
-old state it is a member still, and two of those accept each other, also with certificates that have expired."""
+"""A time, in seconds since 1970, that no clock will reach. A removed manager must be rejected whenever it comes back:
+by its own old state it is still a member, and two such managers accept each other even with expired certificates.
+"""
 
 
 def remove_node(seen: Snapshot, node_id: str, *, force: bool, now: float) -> Plan:
@@ -39,10 +40,10 @@ def remove_node(seen: Snapshot, node_id: str, *, force: bool, now: float) -> Pla
 
 
 def keep_only_manager(seen: Snapshot, node_id: str, status: ManagerStatus, *, now: float) -> Plan:
-    """Make a node the cluster's only manager: the others are removed as if they had never to come back.
+    """Make a node the cluster's only manager, and remove the others permanently.
 
-    Their certificates are refused from now on, so that one that comes back after all takes part in nothing until it
-    has left and joined again. Raises NotFound when the node is not part of the cluster.
+    Their certificates are rejected from now on, so one that does come back takes part in nothing until it has left and
+    joined again. Raises NotFound when the node is not part of the cluster.
     """
     node = seen.node(node_id)
     if node is None:
@@ -58,7 +59,7 @@ def keep_only_manager(seen: Snapshot, node_id: str, status: ManagerStatus, *, no
 
 
 def keep_addresses(seen: Snapshot, addresses: Mapping[str, str]) -> Plan:
-    """Have the nodes of managers say where those are: `addresses` are API addresses by raft id."""
+    """Store the managers' API addresses in their node objects; `addresses` are by raft id."""
     changes: list[Change] = []
     for node in seen.managers():
         status = node.manager_status
@@ -79,7 +80,7 @@ def _orphaned_tasks(seen: Snapshot, node_id: str, now: float) -> list[Change]:
             status = replace(
                 task.status, state=TaskState.ORPHANED, timestamp=now, message="its node was removed", err=""
             )
-            # What is wished of it stays: that is how the reconciler sees a slot that has lost its task.
+            # Its desired state stays: that is how the reconciler recognizes a slot that has lost its task.
             changes.append(Update(replace(task, status=status)))
     return changes
 

@@ -1,10 +1,10 @@
-"""Decide which tasks a node has too many of, when it has less than it had (pure).
+"""Evict tasks from a node whose resources have shrunk below its reservations (pure).
 
-Reservations are kept when a task is placed; a node may shrink afterwards: a machine with less memory, a GPU taken out.
-What no longer fits is moved elsewhere as by a rebalance: the lowest priority and the newest first. Every kind of
-resource is judged for every task (swarm mistake 38). Tasks of global services and jobs, and those with
-data on the node, stay: they have no other place. The node's total counts, not its allocatable resources: tasks that
-were placed before an agent began to hold some back keep running.
+Reservations are checked when a task is placed, but a node may shrink afterwards: less memory, or a GPU taken out. Tasks
+that no longer fit are moved as by a rebalance, the lowest priority and the newest first. Every kind of resource is
+checked for every task (swarm mistake 38). Tasks of global services and jobs, and those with data on the node, stay
+because they can run nowhere else. The node's total counts, not its allocatable resources, so tasks that were placed
+before an agent began to reserve some for the system keep running.
 """
 
 from msgspec.structs import replace
@@ -20,7 +20,7 @@ from pyswarm.proto.model.states import TaskState
 
 
 def relieve(seen: Snapshot, node: Node, *, now: float) -> Plan:
-    """Return the marks on the tasks that do not fit the node any more."""
+    """Return the plan that marks the tasks that no longer fit the node to be moved."""
     held = [
         (t, r) for t in seen.tasks_of_node(node.id) if holds_resources(t) and (r := seen.revision_of(t)) is not None
     ]

@@ -1,8 +1,9 @@
-"""Decide which tasks and revisions to forget (pure).
+"""Task reaper: decide which tasks and revisions to delete (pure).
 
-A task that shall be REMOVEd goes once it has stopped, or when it never reached a node, or its node is gone for good. A
-dead task goes when its slot has more of them than the history limit. A revision goes when it is not current
-and no task names it. Deleting earlier would leak containers and free ports that are still in use (swarm mistake 21).
+A task with desired state REMOVE is deleted once it has stopped, or if it never reached a node, or if its node is
+permanently gone. A dead task is deleted when its slot has more of them than the history limit. A revision is deleted
+when it is not current and no task refers to it. Deleting earlier would leak containers and free ports that are still in
+use (swarm mistake 21).
 """
 
 from collections.abc import Iterable
@@ -110,7 +111,7 @@ def _beyond_history(seen: Snapshot, service: Service, tasks: tuple[Task, ...]) -
         forgotten += [task for task in tasks if task.state.is_terminal and seen.node(task.node_id) is None]
         tasks = tuple(task for task in tasks if seen.node(task.node_id) is not None)
     for task in tasks:
-        # A job's completed tasks are what says that it is complete: those of its present run stay.
+        # A job's completed tasks are the record of its completion, so those of its current run stay.
         is_result = task.job_iteration in runs and task.state is TaskState.COMPLETE
         if task.state.is_terminal and not task.is_wanted and not (service.spec.mode.is_job and is_result):
             dead.setdefault(slot_key(service, task), []).append(task)

@@ -1,9 +1,9 @@
-"""Decide which tasks to move so that services are spread evenly over their nodes again, and no more (pure).
+"""Rebalancing: choose the fewest task moves that spread services evenly over their nodes again (pure).
 
-Each move is tried on the table of nodes with the scheduler's own decision: a task is taken from where the service has
-most, and moved only if where it would be placed now is better by more than one task: of the service, or else in all.
-So every move makes the cluster more even, and there is an end. relocate.py carries moves out, under the budget.
-Services with volumes are left alone: their data would stay behind.
+Each move is tried on the node table with the scheduler's own logic. A task is taken from the node that has the most of
+its service, and is moved only if its new node is better by more than one task: counting the service's tasks, or else
+all tasks. Every move thus makes the cluster more even, so the process terminates. relocate.py carries out the moves
+within the disruption budget. Services with volumes are skipped, because their data would stay behind.
 """
 
 from collections import Counter
@@ -30,10 +30,10 @@ from pyswarm.proto.model.objects import Move, Revision, Service, Task
 from pyswarm.proto.model.states import Availability, NodeState, PlacementStrategy, TaskState, UpdateState
 
 SETTLED_SECONDS = 10.0
-"""A node that came this short a time ago may go again: services that rebalance by themselves wait."""
+"""A node that became ready this recently may go down again, so automatic rebalancing waits."""
 
 WIDE_NODES = 30
-"""From so many nodes on a service that is rebalanced is worth a pool of its own: it is asked for each of its tasks."""
+"""From this many nodes on, a rebalanced service gets its own node pool, because it is queried for each task."""
 
 
 class PlannedMove(Struct, frozen=True):
@@ -42,7 +42,7 @@ class PlannedMove(Struct, frozen=True):
 
 
 def rebalance(seen: Snapshot, services: Iterable[Service], *, now: float) -> tuple[Plan, tuple[PlannedMove, ...]]:
-    """Return the marks that make services even, and where their tasks would go if that happened now."""
+    """Return the plan that marks tasks to be moved, and the nodes that they would get if they moved now."""
     table = NodeTable(seen)
     moves = [move for service in services for move in _moves(seen, service, table, now)]
     marks = [Update(replace(move.task, move=Move("to spread the service evenly", now))) for move in moves]
@@ -50,7 +50,7 @@ def rebalance(seen: Snapshot, services: Iterable[Service], *, now: float) -> tup
 
 
 def looks_uneven(seen: Snapshot, service: Service, *, now: float) -> tuple[bool, float | None]:
-    """Whether a look at the whole table is worth while, and when to look again: new nodes settle first."""
+    """Return whether a full rebalance is worthwhile, and when to check again: new nodes must settle first."""
     held = Counter(task.node_id for task in seen.tasks_of_service(service.id) if task.is_live)
     counts: list[int] = []
     moments: list[float] = []
@@ -80,7 +80,7 @@ def can_be_rebalanced(service: Service) -> bool:
 
 
 def check_can_be_rebalanced(service: Service) -> None:
-    """Raises FailedPrecondition saying why a service cannot be spread evenly now."""
+    """Raise FailedPrecondition with the reason if a service cannot be rebalanced now."""
     name = service.spec.name
     if service.spec.mode.replicated is None:
         raise FailedPrecondition(
@@ -121,7 +121,7 @@ def _moves(seen: Snapshot, service: Service, table: NodeTable, now: float) -> li
         revision = seen.revision_of(task)
         to_node = "" if revision is None else _better_node(task, revision, table, loads, places)
         if not to_node:
-            # Nor is anything better for the others there. But behind other labels nodes may be uneven.
+            # No node is better for the other tasks there either, but nodes under other label values may be uneven.
             fullest.remove(path)
             continue
         moves.append(PlannedMove(task, to_node))
@@ -131,7 +131,7 @@ def _moves(seen: Snapshot, service: Service, table: NodeTable, now: float) -> li
 
 
 def _movable(slot: Slot) -> Task | None:
-    """Return the slot's one running task, None when there is more or less to it."""
+    """Return the slot's task if it has exactly one, running and not being moved; else None."""
     if len(slot.live) != 1:
         return None
     (task,) = slot.live
@@ -172,7 +172,7 @@ class _Places:
 
     def choose(self, task: Task, revision: Revision, lifted_from: NodeInfo) -> str:
         """Return the node that a task would get, "" for none, and book the decision."""
-        # To spread over labels takes a look at all nodes of the service: once for all of its tasks.
+        # Spreading over labels needs a pass over all nodes of the service, so it is done once for all of its tasks.
         if not revision.task_template.placement.preferences or company_for(self._seen, revision, self._table):
             return place_one(self._seen, task, revision, self._table, now=self._now, wide_nodes=WIDE_NODES)
         if self._spreading is None or self._spreading[0] != revision.id:
@@ -183,7 +183,7 @@ class _Places:
         return self._spreading[1].place(task)
 
     def changed(self, info: NodeInfo, tasks: int) -> None:
-        """What was tried is undone: a node has so many tasks of the service more than before, or less."""
+        """Adjust a node's task count by `tasks` after a trial move is undone."""
         if self._spreading is not None:
             self._spreading[1].changed(info, tasks)
 
@@ -193,10 +193,11 @@ class _Places:
 
 
 class _Loads:
-    """How many tasks there are where a node is: of the service on its branches, outermost first, and on itself; in all.
+    """A node's load as a tuple: the service's tasks on each of its label branches (outermost first) and on the node,
+    then all tasks on the node.
 
-    A task is better off where this is less with it than it was where it came from: compared in this order, since
-    swapping one for one on a level leaves it as it was.
+    A move is an improvement if the target's load with the task is lower than the source's was. Tuples are compared in
+    this order, since a one-for-one swap on a level leaves that level unchanged.
     """
 
     def __init__(self, service: Service, table: NodeTable) -> None:
@@ -217,7 +218,7 @@ class _Loads:
         return (*[label_value(info.node, key) for key in self._preferences], info.node.id)
 
     def room_at(self, path: Path) -> tuple[int, ...]:
-        """Return what is least where there is most to move away: for a branch of labels, or behind them for a node."""
+        """Return a rank that is lowest where there is most to move away, for a label branch or for a node under it."""
         if len(path) <= len(self._preferences):
             return (-self._branches[path],)
         info = self._infos[path[-1]]

@@ -1,11 +1,11 @@
-"""Decide what a service's set of tasks should gain, lose, restart or replace next.
+"""Reconcile a service: decide which tasks to create, remove, restart or replace next.
 
-Pure: reads one Snapshot, returns a Plan; the leader's loop commits it. One pass over the service's slots, in this
-order: tasks that may not stay where they are, dead tasks, the number of slots, outdated tasks (update.py), and
-replacements that may start now. Placing tasks belongs to the scheduler, deleting them to reaper.py.
+Pure: reads one Snapshot and returns a Plan, which the leader's loop commits. One pass over the service's slots handles,
+in this order: tasks that must leave their node, dead tasks, the number of slots, outdated tasks (update.py), and
+replacements that may start now. The scheduler places tasks, and reaper.py deletes them.
 
-A replacement is created with desired state READY, so that its image is there, and may run once its time has come
-and what ran in its slot before has stopped. Stop-first updates and restarts are the same thing seen from here.
+A replacement is created with desired state READY, so that its image is pulled ahead. It may run once its delay is over
+and its predecessor in the slot has stopped. Stop-first updates and restarts work the same way here.
 """
 
 from collections.abc import Mapping
@@ -43,7 +43,7 @@ _UPDATE_WAITS = "waiting to replace a running task: "
 
 
 def reconcile(seen: Snapshot, service: Service, *, now: float, new_id: NewId) -> Plan:
-    """Return the next changes of one service. Deciding again on the result settles after a few rounds."""
+    """Return the next changes of one service. Repeated calls on the result converge after a few rounds."""
     plan = in_order(seen, service, _decided(seen, service, now=now, new_id=new_id), now=now)
     homes = remember_homes(seen, service)
     return replace(plan, changes=(*plan.changes, *homes)) if homes else plan
@@ -75,7 +75,7 @@ class _Pass:
         self.tasks = dict(self.stored)
         self.table = SlotTable(service, self.stored.values())
         self.created: dict[str, Task] = {}
-        # Whether a task must leave depends on its node and its spec: found out once for all that share them.
+        # Whether a task must leave depends only on its node and its spec, so it is cached by both.
         self.leaving: dict[tuple[str, int], str] = {}
         self.service_after = service
         self.was_taken_up = False
@@ -142,7 +142,7 @@ class _Pass:
         return why
 
     def _is_moved(self, task: Task) -> bool:
-        # One that stays with its data is replaced nowhere else: it leaves when it must.
+        # A task that is tied to its data cannot be replaced elsewhere, so it leaves only when it must.
         can_move = self.service.spec.mode.replicated is not None and not self.stays
         return can_move and bool(reason_to_move(self.seen, task, now=self.now))
 
@@ -153,7 +153,7 @@ class _Pass:
             withdrawn = [task for task in map(self.conditions.withdrawn, slot.live) if task is not None]
             for task in withdrawn:
                 self._put(task)
-            # It never ran, so the restart policy has no say; but a restart delay that has begun goes on.
+            # It never ran, so the restart policy does not apply; but a restart delay that has begun continues.
             if withdrawn and len(withdrawn) == len(slot.live):
                 self._replace(slot, RestartDecision(max(self.now, withdrawn[-1].start_after), withdrawn[-1].stop_why))
         if self.conditions.recheck_at is not None:
@@ -182,7 +182,7 @@ class _Pass:
         return replace(verdict, why=f"{verdict.why} (index {dead.version})")
 
     def _leaves_empty(self, dead: Task, verdict: RestartDecision) -> bool:
-        """Whether a slot gets its next task only when that may run: to prepare one ahead is what just failed.
+        """Whether a slot gets its next task only when that may run, because preparing one ahead is what just failed.
 
         Until then the rejected task stays wanted, which is how later decisions know that the slot was not given up.
         """
@@ -230,16 +230,16 @@ class _Pass:
                 self.reasons.append("one task per node")
 
     def _may_start_again(self, slot: Slot) -> float | None:
-        """Return when the empty slot of a node that is back may be filled; None when it is filled, or has given up.
+        """Return when the empty slot of a node that is back may be filled; None if it is filled or given up.
 
-        A task that was told to stop because its node was lost may have ended on its own account meanwhile, so a
-        slot without a live task is empty for good only when the restart policy says so.
+        A task that was shut down because its node was lost may have ended by itself meanwhile, so a slot without a live
+        task stays empty only if the restart policy requires it.
         """
         newest = slot.newest
         if slot.live or newest.is_wanted:
             return None
         if newest.spec_version != self.service.spec_version:
-            return self.now  # another spec is another chance
+            return self.now  # a new spec gets a new attempt
         if newest.state.is_failure or newest.state is TaskState.COMPLETE:
             return after_death(slot, newest, self.policy, now=self.now).start_after
         return self.now
@@ -259,7 +259,7 @@ class _Pass:
         self.moments += step.moments
 
     def _rebalance(self) -> tuple[Change, ...]:
-        """Marks that spread the service evenly again, for one that wants this by itself."""
+        """Return the move marks that rebalance the service, if it has automatic rebalancing enabled."""
         if not self.service.spec.move_config.rebalances or not can_be_rebalanced(self.service):
             return ()
         is_worth_it, look_again_at = looks_uneven(self.seen, self.service, now=self.now)
@@ -329,7 +329,7 @@ class _Pass:
         for slot in self._slots().values():
             waiting = [t for t in slot.live if t.desired_state is TaskState.READY]
             for task in waiting:
-                # Nobody was to wait longer than the policy says.
+                # Never wait longer than the policy's longest delay.
                 longest = max(self.policy.delay_seconds, self.policy.max_delay_seconds)
                 if passed(task.start_after - longest, now=self.now) + longest > self.now:
                     self.moments.append(task.start_after)
@@ -347,7 +347,7 @@ class _Pass:
         return patience_ends <= self.now
 
     def _may_take_to_stop(self, task: Task) -> float:
-        """Return how long a task was promised that it may take: to drain, and to end after the signal."""
+        """Return how long a task may take to stop: its drain delay plus its stop grace period."""
         revision = self.seen.revision_of(task)
         if revision is None:
             return 0.0

@@ -1,10 +1,9 @@
-"""Decide which running tasks of a replicated service to move elsewhere now, and which moves are over (pure).
+"""Node drain and task moves: decide which tasks of a replicated service to move now, and which moves are over (pure).
 
-A task is moved that runs on a drained node, or that carries the mark of a move (rebalance.py, overcommit.py). Its slot
-gets a new task first and keeps the old one until the new one runs; stop-first services do without for that while. No
-more slots are disturbed at once than the service's move configuration allows, however they came to be disturbed. A
-drained node is left in any case once its timeout is over (reconcile.py); a marked task that could not be moved in time
-stays where it is.
+A task is moved if it runs on a drained node or is marked to be moved (rebalance.py, overcommit.py). Its slot gets a new
+task first and keeps the old one until the new one runs; a stop-first service has no task in the slot meanwhile. The
+service's move configuration limits how many slots are disrupted at once, whatever the cause. A drained node is vacated
+in any case once its timeout is over (reconcile.py); a marked task that could not be moved in time stays where it is.
 """
 
 from collections.abc import Iterable, Mapping
@@ -20,7 +19,7 @@ from pyswarm.proto.model.objects import Node, Service, Task
 from pyswarm.proto.model.states import TaskState, UpdateOrder
 
 MARKED_SECONDS = 300.0
-"""How long a marked task waits for the one in its place to run."""
+"""How long a marked task waits for its replacement to run."""
 
 
 class MoveStep(Struct, frozen=True):
@@ -58,9 +57,10 @@ def decide_moves(seen: Snapshot, service: Service, slots: Mapping[SlotKey, Slot]
         else:
             moments += [m for t in slot.live if (m := _ends_at(seen, t)) is not None]
             if not staying and len(slot.live) > 1:
-                # Both ends of a move are to be left: one of them holds the slot until the next one runs.
+                # Both tasks of a move have to leave. One of them holds the slot until the next one runs.
                 stop += [(task, leaving[task.id]) for task in slot.live[:-1]]
-            # While what an earlier move stops may still run, a third container would: its end brings us back here.
+            # While a task stopped by an earlier move may still run, a new one would be a third container. Its end
+            # triggers another pass.
             elif not staying and not is_being_emptied(seen, slot.tasks):
                 start_after = _may_start_at(service, slot, now)
                 moments += [] if start_after is None else [start_after]
@@ -121,7 +121,7 @@ def _is_moving(seen: Snapshot, slot: Slot, now: float) -> bool:
 
 
 def _surplus(slot: Slot) -> list[Task]:
-    """Return tasks that a slot has too many: begun for a move that nobody wants any more."""
+    """Return a slot's surplus tasks: those started for a move that is no longer wanted."""
     if len(slot.live) < 2:
         return []
     newest = max(t.spec_version for t in slot.live)
@@ -144,7 +144,7 @@ def _ends_at(seen: Snapshot, task: Task) -> float | None:
 
 
 def _may_start_at(service: Service, slot: Slot, now: float) -> float | None:
-    """Return when a slot's next task may be made: after one that broke in its place, as the restart policy says."""
+    """Return when a slot's next task may be created. After a failed replacement, the restart policy decides."""
     newest = slot.newest
     if not newest.state.is_failure:
         return now

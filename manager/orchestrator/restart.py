@@ -1,7 +1,7 @@
-"""Whether and when a dead task's slot gets a new one (pure).
+"""Restart policy: decide whether and when a dead task's slot gets a new task (pure).
 
-The facts are all in the store: how the task ended, how many went before it in its slot, and when. So a new
-leader decides as the old one would have, and a delay that has begun goes on (swarm mistakes 23, 24).
+All inputs are in the store: how the task ended, how many preceded it in its slot, and when. So a new leader decides as
+the old one would have, and a delay that has begun continues (swarm mistakes 23, 24).
 """
 
 from itertools import takewhile
@@ -16,13 +16,15 @@ from pyswarm.proto.model.spec import RestartPolicy
 from pyswarm.proto.model.states import RestartCondition, TaskState
 
 LEAST_BACKOFF_SECONDS = 1.0
-"""What doubles in a crash loop at least, for policies without a delay."""
+"""The smallest base of the crash loop backoff, for policies without a delay."""
 
 NODE_FAULT_BACKOFF_SECONDS_MAX = 30.0
 
 
 class RestartDecision(Struct, frozen=True):
-    """`start_after` (seconds since the epoch) is when the new task may run; None: no new task. `why` says so."""
+    """`start_after` (seconds since the epoch) is when the new task may run, or None for no new task. `why` is the
+    reason.
+    """
 
     start_after: float | None
     why: str
@@ -36,7 +38,7 @@ def after_loss(policy: RestartPolicy, *, now: float, why: str) -> RestartDecisio
 
 
 def after_death(slot: Slot, dead: Task, policy: RestartPolicy, *, now: float) -> RestartDecision:
-    """A task that ended by itself is replaced when the policy says so, after the policy's delay or a longer one."""
+    """Decide on the replacement of a task that ended by itself, after the policy's delay or a crash loop backoff."""
     ended = f"task {dead.id} ended: {dead.status.err or dead.status.message or dead.state.name.lower()}"
     if is_node_fault(dead):
         why = f"{ended}; its node was at fault ({dead.status.node_condition})"
@@ -91,9 +93,9 @@ def _quick_ends(slot: Slot, dead: Task, policy: RestartPolicy) -> int:
 
 
 def _restarts(slot: Slot, dead: Task, policy: RestartPolicy) -> int:
-    """How often this version of the task was restarted in this slot, lately when the policy has a window.
+    """Count the restarts of this version of the task in this slot, within the policy's window if it has one.
 
-    The window ends with the death, not when somebody looks: a slot that was given up stays so.
+    The window ends at the task's death, not at the time of the call, so a slot that was given up stays so.
     """
     restarted = _attempts(slot, dead)[1:]
     if policy.window_seconds > 0:

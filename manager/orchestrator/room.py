@@ -1,8 +1,8 @@
-"""Whether a start-first update's new task waits for room that only the old one could give (pure).
+"""Detect start-first updates that deadlock because the new task needs capacity that the old one holds (pure).
 
-With a host port, a limit of replicas per node, full nodes or a full network, a slot's new task may fit nowhere as
-long as the old one runs, and the old one runs as long as there is no new one (swarm mistake 35). Such a slot is
-updated stop-first. A task that would not fit either way is left waiting: stopping what runs would help nobody.
+With a host port, a limit of replicas per node, full nodes or a full network, a slot's new task may fit nowhere while
+the old one runs, and the old one runs until there is a new one (swarm mistake 35). Such a slot is updated stop-first. A
+task that would not fit either way is left waiting, since stopping the old one would not help.
 """
 
 from pyswarm.manager.allocator.addresses import lacks_address
@@ -21,7 +21,7 @@ from pyswarm.proto.model.states import TaskState
 
 
 class Room:
-    """What a service's slots would have without their old tasks. A node is counted once, whoever asks."""
+    """The capacity that a service's slots would have without their old tasks. Each node is counted only once."""
 
     def __init__(self, seen: Snapshot, service: Service, conditions: ConditionPolicy) -> None:
         self._conditions = conditions
@@ -31,7 +31,9 @@ class Room:
         self._locations = VolumeLocations(seen)
 
     def in_the_way(self, slot: Slot) -> tuple[Task, ...]:
-        """Return the outdated task that the slot's new one needs to be gone; none before the scheduler has refused."""
+        """Return the outdated task that must stop for the slot's new one to fit; none until the scheduler has rejected
+        that.
+        """
         if len(slot.live) < 2:
             return ()
         version = self._service.spec_version

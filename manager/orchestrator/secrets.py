@@ -1,7 +1,7 @@
-"""Decide what requests about secrets and configs change, and which ones a service's references mean (pure).
+"""Plan API writes of secrets and configs, and resolve a service's references to them (pure).
 
-What a secret or config holds never changes, only its labels do; one that a service names cannot be removed (SwarmKit
-controlapi/secret.go, config.go). A service may name them by name: the ids are filled in here, when it is written.
+The data of a secret or config is immutable; only its labels change. One that a service uses cannot be removed (SwarmKit
+controlapi/secret.go, config.go). A service may refer to them by name: the ids are filled in here when it is written.
 """
 
 import posixpath
@@ -136,7 +136,7 @@ def with_references(seen: Snapshot, spec: ServiceSpec) -> ServiceSpec:
 
 
 def guarded(seen: Snapshot, changes: Sequence[Change]) -> tuple[Change, ...]:
-    """Return the changes, and for each service among them that what it names is still there when they apply."""
+    """Return the changes, preceded by preconditions that the objects their services refer to are unchanged."""
     expected: dict[str, Expect] = {}
     for change in changes:
         if isinstance(change, Create | Update) and isinstance(change.object, Service):
@@ -153,7 +153,7 @@ def guarded(seen: Snapshot, changes: Sequence[Change]) -> tuple[Change, ...]:
 
 
 def _resolved_secret(seen: Snapshot, service: str, reference: SecretReference) -> SecretReference:
-    # A name means its newest version, an id the very one.
+    # A name resolves to its newest version, an id to exactly that version.
     by_name = newest_secret(seen, reference.secret_name) if not reference.secret_id else None
     found = seen.secret(reference.secret_id) if reference.secret_id else by_name
     if found is None:
@@ -172,7 +172,7 @@ def _resolved_config(seen: Snapshot, service: str, reference: ConfigReference) -
 
 
 def _kept_place(file: FileTarget, name: str, found: Payload) -> FileTarget:
-    """Return the place in the container, which a new version does not change."""
+    """Return the file's target in the container, which a new version must not change."""
     return file if file.name or found.spec.name.casefold() == name.casefold() else replace(file, name=name)
 
 

@@ -1,7 +1,8 @@
-"""Decide what the control API's requests about services change (pure). Stacks of them are stacks.py's.
+"""Plan the control API's writes of services: create, update, roll back, pause and remove (pure). Stacks are in
+stacks.py.
 
-Specs come in validated (proto/codec/validate.py); what depends on the rest of the cluster is judged here: names,
-ports, networks, versions.
+Specs arrive validated (proto/codec/validate.py). What depends on the rest of the cluster is checked here: names, ports,
+networks and versions.
 """
 
 from msgspec import Struct
@@ -73,9 +74,11 @@ def update_service(
     rollback: bool = False,
     as_sent: AsSent | None = None,
 ) -> Plan:
-    """Raises OutOfSequence when the service is not at `version` any more, InvalidArgument for what cannot change.
+    """Raises OutOfSequence if the service is no longer at `version`, and InvalidArgument for a change of an immutable
+    field.
 
-    Docker's clients, which come with `as_sent`, update all services at each deploy: one that stays keeps its way back.
+    Docker's clients, which pass `as_sent`, update all services on each deploy, so an unchanged one keeps its previous
+    spec.
     """
     service = _existing(seen, service_id)
     if version and service.version != version:
@@ -97,25 +100,27 @@ def update_service(
 
 
 def _storable(seen: Snapshot, as_sent: AsSent | None) -> AsSent | None:
-    """Without it a service is shown with its defaults, which is no reason to refuse one."""
+    """Return `as_sent` if it can be stored. Without it a service is shown with its defaults, which is no reason to
+    reject it.
+    """
     if as_sent is None or len(as_sent.kept) + len(as_sent.spec_hash) > AS_SENT_BYTES_MAX:
         return None
     return None if seen.cluster is not None and seen.cluster.format < SINCE["Service.as_sent"] else as_sent
 
 
 def depends_on_others(spec: ServiceSpec) -> bool:
-    """Whether a spec is judged by more than its service: the ports that others publish, secrets, configs, networks."""
+    """Whether validating a spec depends on other objects: published ports, secrets, configs or networks."""
     container = spec.task_template.container_spec
     return bool(spec.endpoint_spec.ports or container.secrets or container.configs or spec.task_template.networks)
 
 
 def _cron(spec: ServiceSpec) -> CronStatus:
-    """Return a schedule that is yet to be followed: from when it is first looked at."""
+    """Return the initial cron status. The schedule starts when it is first reconciled."""
     return CronStatus(forced=spec.task_template.force_update)
 
 
 def hold_update(seen: Snapshot, service_id: str, version: int, *, resume: bool, now: float) -> Plan:
-    """Pause an update or rollback that is under way, or let a paused one go on: what failed before is forgiven.
+    """Pause an update or rollback in progress, or resume a paused one. Earlier failures no longer count after a resume.
 
     Raises FailedPrecondition when there is nothing to pause or resume, OutOfSequence as `update_service`.
     """
@@ -144,13 +149,13 @@ RESUMES = {paused: under_way for under_way, paused in PAUSES.items()}
 
 
 def check_fixed(service: Service, spec: ServiceSpec) -> None:
-    """Raises InvalidArgument for what cannot change in a service's life."""
+    """Raise InvalidArgument if `spec` changes the service's name or mode."""
     if spec.name != service.spec.name:
         raise InvalidArgument("a service cannot be renamed", remedy="Create a new one and remove the old.")
     if spec.mode.name != service.spec.mode.name:
         raise InvalidArgument(
             f"service {spec.name} is {service.spec.mode.name} and cannot become {spec.mode.name}",
-            remedy="Remove it and create it anew.",
+            remedy="Remove it and create it again.",
         )
 
 
@@ -190,14 +195,14 @@ def _runs_forced(service: Service) -> int:
 
 
 UNDER_WAY = (UpdateState.UNSET, UpdateState.UPDATING, UpdateState.PAUSED)
-"""An update in one of these has not shown yet that its tasks are any good; UNSET is one that is about to begin."""
+"""An update in one of these states has not yet proven its tasks. UNSET is one that is about to begin."""
 
 
 def _way_back(service: Service, spec: ServiceSpec) -> ServiceSpec:
     """Return the previous spec of a service whose tasks are not affected by its change to `spec`.
 
-    While an update is under way that still runs what ran before it, at the new scale: else a service that is scaled
-    meanwhile would be rolled back to the very version that fails.
+    While an update is in progress, that is still what ran before the update, at the new scale. Otherwise a service that
+    is scaled meanwhile would be rolled back to the very version that fails.
     """
     before, now = service.previous_spec, service.spec
     if before is None or service.update_status.state not in UNDER_WAY:
@@ -208,9 +213,9 @@ def _way_back(service: Service, spec: ServiceSpec) -> ServiceSpec:
 
 
 def remove_service(seen: Snapshot, service_id: str) -> Plan:
-    """The service goes at once. Its tasks are the reaper's from then on: told to stop, and forgotten when they have.
+    """Delete a service at once. The reaper then stops its tasks and deletes them.
 
-    They are no part of the plan: so many may not fit one write, and each report of one of them would overtake it.
+    The tasks are not part of the plan: they may not fit one write, and every status report would conflict with it.
     """
     service = _existing(seen, service_id)
     changes = (removed_service(service), *forget_homes(seen, (service,)))
@@ -238,7 +243,7 @@ class Counts(Struct, frozen=True):
 
 def service_counts(seen: Snapshot, service: Service) -> Counts:
     """Count a service's tasks."""
-    # A task on a node that is lost says RUNNING for ever: nobody can correct it.
+    # A task on a lost node stays RUNNING in the store, because no agent can correct it.
     running = seen.running_of_service(service.id)
     mode = service.spec.mode
     if mode.replicated is not None:

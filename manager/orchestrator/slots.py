@@ -1,7 +1,7 @@
-"""A service's tasks by slot, and the questions the reconcilers ask of a slot (pure).
+"""A service's tasks grouped by slot, and the slot queries that the reconcilers use (pure).
 
-A slot is a replica's number, or the node's id for a global service. It outlives its tasks: a restart or an
-update puts a new task into the same slot.
+A slot is a replica's number, or the node's id for a global service. It outlives its tasks: a restart or an update puts
+a new task into the same slot.
 """
 
 from collections.abc import Callable, Collection, Iterable, Mapping
@@ -55,7 +55,7 @@ def slots_of(service: Service, tasks: Iterable[Task]) -> Mapping[SlotKey, Slot]:
 
 
 class SlotTable:
-    """The slots of a service while a decision changes its tasks: what it costs to look again is what was changed."""
+    """The slots of a service while a decision changes its tasks. Only changed slots are recomputed."""
 
     def __init__(self, service: Service, tasks: Iterable[Task]) -> None:
         self._is_per_node = service.spec.mode.is_per_node
@@ -66,7 +66,7 @@ class SlotTable:
             self.put(task)
 
     def put(self, task: Task) -> None:
-        """Have a task in its slot, in the place of what it was before."""
+        """Add a task to its slot, or replace its earlier state."""
         key = task.node_id if self._is_per_node else task.slot
         members = self._members.get(key)
         if members is None:
@@ -97,7 +97,7 @@ class SlotTable:
         return self._slots
 
     def free(self) -> None:
-        """Let go of the slots one by one: other threads would wait for thousands at once (manager/memory.py)."""
+        """Free the slots one by one: freeing thousands at once would block other threads (manager/memory.py)."""
         while self._members:
             self._members.popitem()
         while self._slots:

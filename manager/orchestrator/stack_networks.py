@@ -1,6 +1,7 @@
-"""Decide what becomes of a stack's networks when it is deployed, pruned or removed (pure).
+"""Plan the changes to a stack's networks when it is deployed, pruned or removed (pure).
 
-A network belongs to the stack that made it, by its label. One that exists is used as it is, whoever made it.
+A network belongs to the stack that created it, by its label. An existing network is used as it is, regardless of its
+creator.
 """
 
 from collections.abc import Iterable, Sequence
@@ -38,7 +39,7 @@ def apply_networks(seen: Snapshot, stack: str, wishes: Sequence[NetworkSpec], *,
 
 
 def check_none_leaves(seen: Snapshot, stack: str, wishes: Sequence[ServiceSpec]) -> None:
-    """Raise FailedPrecondition for a service that would lose its networks: a client that knows none sends none."""
+    """Raise FailedPrecondition for a service that would lose its networks because an older client sends none."""
     present = (seen.service_by_name(wish.name) for wish in wishes if not wish.task_template.networks)
     if losing := [s.spec.name for s in present if s and s.stack == stack and s.spec.task_template.networks]:
         raise FailedPrecondition(
@@ -48,7 +49,7 @@ def check_none_leaves(seen: Snapshot, stack: str, wishes: Sequence[ServiceSpec])
 
 
 def drop_networks(seen: Snapshot, networks: Iterable[Network]) -> list[NetworkStep]:
-    """Remove networks, but for those that something else uses; `seen` has the stack's services as they will be."""
+    """Remove networks, except those still in use. `snapshot` has the stack's services as they will be."""
     return [
         NetworkStep(network, "kept", warnings=(f"network {network.spec.name} stays: it is in use by {users}",))
         if (users := _users(seen, network))
@@ -75,7 +76,7 @@ def _without_stack(spec: NetworkSpec) -> NetworkSpec:
 
 
 def _users(seen: Snapshot, network: Network) -> str:
-    """Return who stays on a network, "" for nobody. Tasks whose service has left it are on their way out."""
+    """Describe what stays on a network, or return "" if nothing does. Tasks whose service has left it do not count."""
     if services := sorted(service.spec.name for service in seen.found_by(Service, "network", network.id)):
         return listed("service", services)
     if made := [each.spec.name for each in seen.found_by(Network, "base", name_key(network.spec.name))]:

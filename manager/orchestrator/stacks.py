@@ -1,8 +1,8 @@
-"""Decide what deploying, removing and rolling back a stack changes (pure).
+"""Plan the deployment, removal and rollback of a stack (pure).
 
-A stack is changed by one plan, so it is changed wholly or not at all. What it was deployed as is remembered, and what
-before that: a rollback deploys the latter, brings back services that were taken out and takes out those that were new.
-Its networks come and go in the same plan (stack_networks.py), so no service ever misses one.
+A stack is changed by one plan, and so atomically. Its current and its previous deployment are stored: a rollback
+deploys the previous one, restores services that were removed and removes those that were new. Its networks are created
+and removed in the same plan (stack_networks.py), so no service ever lacks one.
 """
 
 from collections.abc import Collection, Sequence
@@ -66,11 +66,11 @@ def apply_stack(
     prune: bool,
     new_id: NewId,
 ) -> StackDecision:
-    """Create, update and (with `prune`) remove services so that the stack is what `specs` say.
+    """Create, update and (with `prune`) remove services so that the stack matches `specs`.
 
-    `payloads` are the stack's secrets and configs: they and its `networks` are created with the services, or nothing
-    is. With `prune` those of its networks go as well that it names no more. Unless it `leaves_networks`, no service may
-    lose all that it has.
+    `payloads` are the stack's secrets and configs. They and its `networks` are created atomically with the services.
+    With `prune`, networks that the stack no longer names are removed too. Unless `leaves_networks` is set, no service
+    may lose all of its networks.
 
     Raises AlreadyExists when a name belongs to a service outside the stack, and whatever creating or updating raises.
     """
@@ -148,10 +148,10 @@ def _applied(
     gone: Collection[Service],
     new_id: NewId,
 ) -> tuple[list[Change], list[StackChange], Snapshot]:
-    """Return the changes, what people are told of them, and the view that they leave."""
+    """Return the changes, the outcome to show to the user, and the resulting snapshot."""
     changes: list[Change] = []
     outcome: list[StackChange] = []
-    # Each spec is judged against the cluster as those before it leave it, so that two of them cannot share a port.
+    # Each spec is checked against the result of those before it, so that two of them cannot share a port.
     ahead = seen
     for service in gone:
         removed = removed_service(service)
@@ -207,14 +207,14 @@ def _service_step(
 
 
 def _as_forced(spec: ServiceSpec, times: int) -> ServiceSpec:
-    """Files do not say how often a service was forced to start anew: that it was is no reason to do it again."""
+    """Keep the service's force-update counter, which stack files do not carry, so that a deploy does not restart it."""
     return replace(spec, task_template=replace(spec.task_template, force_update=times))
 
 
 def _remembered(
     stack: Stack | None, name: str, specs: tuple[ServiceSpec, ...], networks: tuple[NetworkSpec, ...]
 ) -> list[Change]:
-    """What the stack is from now on, as it was wished for: references are made anew when it is deployed again."""
+    """Store the stack's specs as requested, unresolved: references are resolved again when it is redeployed."""
     if stack is None:
         return [Create(Stack(id=name, services=specs, networks=networks))]
     if (stack.services, stack.networks) == (specs, networks):

@@ -1,9 +1,10 @@
-"""Hold the first tasks of a service back until the services that it depends on are there (pure).
+"""Start order (`depends_on`): hold back a service's first tasks until its dependencies are ready (pure).
 
-Such a service is created with a `hold`. While that lasts its tasks are made as ever, but stay NEW, with the reason: the
-scheduler does not see them. Once all is there they become PENDING, and the hold goes for good: a service that has
-started is not concerned when another one is restarted, scaled to 0 or updated, and after a power cut all come back at
-once. The hold is stored, so that the order outlives the client that deployed, and the leader.
+Such a service is created with a `hold`. While that lasts, its tasks are created normally but stay NEW, with the reason,
+so the scheduler does not see them. Once all dependencies are ready they become PENDING and the hold is removed
+permanently: a service that has started is unaffected when another is restarted, scaled to 0 or updated, and after a
+power failure all services come back at once. The hold is stored, so that the order outlives the deploying client and
+the leader.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
@@ -29,11 +30,11 @@ _IS_THERE: Mapping[StartCondition, str] = {
 
 
 def in_order(seen: Snapshot, service: Service, plan: Plan, *, now: float) -> Plan:
-    """Return what was decided about a service with its tasks held back, or let go, as its dependencies are."""
+    """Return a service's plan with its tasks held back or released, depending on its dependencies."""
     if service.hold is None:
         return plan
     tasks = seen.tasks_of_service(service.id)
-    # What was let go in part is let go whole, however its dependencies are meanwhile.
+    # A partly released service is released entirely, whatever has happened to its dependencies meanwhile.
     has_begun = any(task.state not in (TaskState.NEW, TaskState.ORPHANED) for task in tasks)
     hold = None if has_begun else hold_of(seen, service)
     held = TaskStatus(TaskState.NEW, now, "waiting for other services", hold.why if hold is not None else "")
@@ -52,7 +53,7 @@ def in_order(seen: Snapshot, service: Service, plan: Plan, *, now: float) -> Pla
 
 
 def hold_of(seen: Snapshot, service: Service) -> Hold | None:
-    """Return why a service may not start yet; None when all that it depends on is there."""
+    """Return why a service may not start yet; None when all its dependencies are ready."""
     found = [(each, _missing(seen, each)) for each in service.spec.depends_on]
     missing = [(each, why) for each, why in found if why is not None and not (each.is_optional and why.trouble)]
     if not missing:
@@ -68,7 +69,7 @@ def order_told(dependencies: Iterable[Dependency]) -> str:
 
 
 class _Missing(Struct, frozen=True):
-    """A service that is not there yet; with a `trouble` it does not come by itself."""
+    """A dependency that is not ready yet. With a `problem`, it will not become ready by itself."""
 
     trouble: str = ""
     remedy: str = ""
@@ -105,7 +106,7 @@ def _missing_of_job(seen: Snapshot, job: Service, condition: StartCondition) -> 
 
 
 def _begin_anew(name: str) -> str:
-    return f"Read `pyswarm service logs {name}`, mend it, and begin anew: `pyswarm service update --force {name}`."
+    return f"Read `pyswarm service logs {name}`, fix it, and start again: `pyswarm service update --force {name}`."
 
 
 def _is_there(slot: Slot, condition: StartCondition) -> bool:
@@ -115,13 +116,13 @@ def _is_there(slot: Slot, condition: StartCondition) -> bool:
 
 
 def _has_reached(task: Task, condition: StartCondition) -> bool:
-    """A task with a health check is RUNNING once that has passed. One that ended well was there."""
+    """A task with a health check is RUNNING once that has passed. A completed task counts as having reached it."""
     least = TaskState.RUNNING if condition is StartCondition.HEALTHY else TaskState.STARTING
     return least <= task.state <= TaskState.COMPLETE
 
 
 def _given_up(other: Service, slot: Slot, condition: StartCondition) -> str:
-    """Return why a slot gets no further task although it is not there, "" while it may get one."""
+    """Return why a slot that does not meet the condition gets no further task; "" while it may get one."""
     last = slot.newest
     if slot.live or not last.state.is_terminal or _is_there(slot, condition):
         return ""

@@ -1,10 +1,10 @@
 """Decide the next step of a rolling update or rollback (pure).
 
-What each slot's new task has shown so far comes from `update_progress.py`, from what is stored alone. So a new leader
-carries a half-done update on without creating anything twice (swarm mistake 34). Slots are taken in ascending order,
-those that do not run first; at most `parallelism` of them are without a settled new task at any time, and stop-first
-never leaves fewer than replicas - parallelism running, those aside that broke or are given up. Canary steps bound
-how many are taken before those of the step before are proven.
+The progress of each slot's new task comes from `update_progress.py`, which uses only stored state. So a new leader
+continues a half-done update without creating anything twice (swarm mistake 34). Slots are taken in ascending order,
+those that do not run first. At most `parallelism` of them lack a settled new task at any time, and stop-first never
+leaves fewer than replicas - parallelism running, not counting broken or given-up slots. Canary steps limit how many are
+taken before those of the previous step are proven.
 """
 
 from collections.abc import Mapping, Sequence
@@ -46,7 +46,7 @@ def decide_update(
 ) -> UpdateStep:
     """Return the next step; an empty one when every slot is up to date or the update is paused.
 
-    `was_taken_up`: waiting tasks have just become of the present version by themselves (corrected.py).
+    `was_taken_up`: pending tasks have just adopted the current version in place (corrected.py).
     """
     state = service.update_status.state
     must_be_replaced = _Outdated(seen, service)
@@ -72,8 +72,8 @@ def decide_update(
 def _is_too_much(progress: UpdateProgress, config: UpdateConfig) -> bool:
     """Failures count against the slots that the update touches, not against all (swarm mistake 32).
 
-    With canary steps they count against those taken so far: a canary that fails is one failure of one. An update that
-    shall continue bears them all.
+    With canary steps they count against the slots taken so far: a failed canary is one failure out of one. An update
+    with the failure action `continue` tolerates all failures.
     """
     if config.failure_action is FailureAction.CONTINUE:
         return False
@@ -93,14 +93,16 @@ def _needs_new_task(service: Service, slot: Slot, must_be_replaced: "_Outdated")
 
 
 def _holds_older_tasks(service: Service, slots: Mapping[SlotKey, Slot]) -> bool:
-    """Whether tasks of an earlier spec version live on: that those that do need no other is then to be said."""
+    """Whether tasks of an earlier spec version are live, in which case the status must report that they need no
+    replacement.
+    """
     return service.spec_version > 1 and any(
         t.spec_version < service.spec_version for slot in slots.values() for t in slot.live
     )
 
 
 def superseded(seen: Snapshot, service: Service, slot: Slot) -> tuple[Task, ...]:
-    """Return the tasks that may be stopped now, because another one of the slot runs as the service's spec says."""
+    """Return the tasks that may be stopped now, because another task of the slot runs the service's current spec."""
     if len(slot.live) < 2:
         return ()
     running = [t for t in slot.live if t.state is TaskState.RUNNING]
@@ -201,7 +203,7 @@ def _advance(
 
 
 def _begun(service: Service, now: float) -> Service:
-    """Return the service with its update, or the rollback that was asked for, as one that goes on since now."""
+    """Return the service with its update, or its requested rollback, marked as started now."""
     if service.update_status.state is UpdateState.ROLLBACK_STARTED:
         return _with_status(service, UpdateState.ROLLBACK_STARTED, now, "rollback in progress")
     return _with_status(service, UpdateState.UPDATING, now, "update in progress")

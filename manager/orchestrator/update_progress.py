@@ -1,10 +1,10 @@
-"""How far a rolling update has come, slot by slot (pure): what each slot's new task has shown so far.
+"""Compute the progress of a rolling update, slot by slot, from each slot's new task (pure).
 
-Everything is derived from what is stored, so a new leader sees what the old one saw. A slot is *touched* when it needs
-a new task or has one; *taken* when it has one. The new task of a taken slot is *broken* when it failed within the
+Everything is derived from stored state, so a new leader sees what the old one saw. A slot is *touched* when it needs a
+new task or has one, and *taken* when it has one. The new task of a taken slot is *broken* when it failed within the
 monitor time of its start, or did not run before the progress deadline; *settled* when the update may go on to the next
-slot; *proven* when it ran for the whole monitor time. A slot is judged by its tasks of this update alone (swarm mistake
-31); one that was given up, or has ended well for good, holds nothing up.
+slot; and *proven* when it ran for the whole monitor time. Only a slot's tasks of this update count (swarm mistake 31).
+A slot that was given up, or has completed and is not restarted, does not block the update.
 
 A task that its node failed to start is not broken: its slot stays unsettled until a retry runs, or until the update as
 a whole has made no progress for the progress deadline. A global task that waits for its node to recover has lapsed.
@@ -24,7 +24,7 @@ from pyswarm.proto.model.states import TaskState
 
 
 class UpdateProgress(Struct, frozen=True):
-    """`moments` are when something of this may look otherwise without anything being written."""
+    """`recheck_times` are the times at which this may change without any write."""
 
     touched: int
     taken: int
@@ -73,8 +73,8 @@ def progress_of(
             settled += running_at + config.delay_seconds <= now
             proven += running_at + config.monitor_seconds <= now
             moments.append(running_at + config.delay_seconds)
-            # The last of them alone: an update is complete, and a canary step over, when all are proven. To look again
-            # at each of thousands would be to look all the time.
+            # Only the latest: an update is complete, and a canary step over, when all slots are proven. A recheck for
+            # each of thousands would mean rechecking constantly.
             proven_at = max(proven_at, running_at + config.monitor_seconds)
         elif any(map(_waits_for_node_recovery, fresh)):
             settled += 1
@@ -132,7 +132,7 @@ def is_overdue(service: Service, task: Task, config: UpdateConfig, now: float) -
 
 
 def _due_at(service: Service, task: Task, config: UpdateConfig) -> float:
-    """Return when a task must run: an update that is resumed gives those it finds their time anew."""
+    """Return the deadline by which a task must run. A resumed update restarts the deadline of existing tasks."""
     since = max(task.created_at, task.start_after, service.update_status.started_at)
     return progress_due_at(task, config.progress_deadline_seconds, since=since)
 

@@ -1,9 +1,9 @@
-"""Decide what a new version of a secret or config changes, and which old ones nobody needs any more (pure).
+"""Plan the rotation of a secret or config to a new version, and the pruning of unused versions (pure).
 
-What one holds never changes, so a new version is a new object, called `key.2`. Services that use the one before get it
-in its place, at the same path: by a rolling update as of any change of their spec, or in the tasks that run, where the
-service asks for that (in_place.py). Old versions stay as long as a service, its previous spec, or a task of an earlier
-revision may need them.
+The data is immutable, so a new version is a new object, named like `key.2`. Services that use the previous one get the
+new one at the same path: by a rolling update, as for any change of their spec, or in their running tasks if the service
+asks for that (in_place.py). Old versions stay as long as a service, its previous spec, or a task of an earlier revision
+may need them.
 """
 
 from collections.abc import Iterable
@@ -38,7 +38,7 @@ class Rotation(Struct, frozen=True):
 
 
 def rotate_payload(seen: Snapshot, payload: Payload, data: bytes, *, new_id: NewId) -> tuple[Plan, Rotation]:
-    """Make a new version with this content, give it to all that use an older one, and remove those nobody needs."""
+    """Create a new version with this content, move all users of older versions to it, and remove unused versions."""
     family = _family(seen, payload)
     newest = family[-1]
     if newest.spec.data == data:

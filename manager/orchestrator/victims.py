@@ -1,8 +1,8 @@
-"""Choose which slots a service gives up when it is scaled down (pure).
+"""Choose which slots a service removes when it is scaled down (pure).
 
-Those that do not run, then those on the nodes that hold most of the service, then the highest numbers. What a node
-holds changes with each slot that is given up there, so the choice is between nodes and not between slots: one entry
-goes out of date, and not one for each slot that shares the node.
+First those that do not run, then those on the nodes with the most tasks of the service, then the highest numbers. A
+node's count changes with each slot removed there, so the heap holds nodes rather than slots: a removal makes one entry
+stale, not one for each slot on the node.
 """
 
 from collections import Counter

@@ -1,1 +1,1 @@
-"""Pure: filters, scores, spread, placement and why no node fits."""
+"""The scheduler (pure): node filters, scoring, spread and binpack placement, and the reasons why no node fits."""
