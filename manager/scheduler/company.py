@@ -1,9 +1,9 @@
-"""Which nodes a task may share with the tasks of other services: the filter of affinities (pure).
+"""Affinity and anti-affinity filter: which nodes a task may share with the tasks of other services (pure).
 
-An affinity works both ways when it keeps apart: a task that keeps others away is heeded by those that come later. A
-service that shall be near to itself may begin anywhere. A node without the label that is to be shared shares nothing.
-Only services with affinities, and those that tasks of others keep away, pay for this. Exclusive mounts also depend on
-the other tasks of a node, so their filter (writers.py) is asked here too.
+Anti-affinity is symmetric: tasks that come later respect the anti-affinities of tasks already on a node. A service with
+an affinity for itself may start anywhere. A node without the topology label is near no other node. Only services with
+affinities, and those that other tasks' anti-affinities select, pay for this filter. Exclusive mounts also depend on a
+node's other tasks, so their filter (writers.py) is applied here too.
 """
 
 from collections.abc import Collection, Mapping
@@ -18,7 +18,7 @@ from pyswarm.proto.model.objects import Revision
 
 
 class Company:
-    """The affinities that concern tasks of one revision. Told of each task that is placed, it stays true."""
+    """The affinities that apply to the tasks of one revision. Call `record_placement` for each task that is placed."""
 
     def __init__(
         self,
@@ -50,9 +50,9 @@ class Company:
         return all(rule.admits(info, self._service_id) for rule in self._own)
 
     def meant(self) -> Collection[str] | None:
-        """Return the ids of the nodes outside of which none is admitted, None when there are no such.
+        """Return the ids of the only nodes that may be admitted, or None if the affinities do not narrow them down.
 
-        Where a service shall be near to itself, there are from its first task on.
+        For a service with an affinity for itself, they are narrowed down once its first task is placed.
         """
         found = [ids for rule in self._own if (ids := rule.meant()) is not None]
         return min(found, key=len, default=None)
@@ -101,7 +101,7 @@ class _Rule:
 
 
 def company_for(seen: Snapshot, revision: Revision, table: NodeTable) -> Company | None:
-    """Return the affinities and exclusive mounts to heed for tasks of a revision, None when there are none."""
+    """Return the filter for the affinities and exclusive mounts that apply to a revision, None if there are none."""
     refused: Mapping[str, Mapping[str, int]] = {}
     if table.keepers_away and (service := seen.service(revision.service_id)) is not None:
         refused = table.keepers_away.refused_to(service)

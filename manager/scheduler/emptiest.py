@@ -1,9 +1,9 @@
-"""Place a group of tasks each on the emptiest node that takes it (pure but for the `NodeTable` it books in).
+"""The default strategy: place each task on the least loaded node that accepts it (pure but for the `NodeTable`).
 
-To a service all nodes are equal but for how full they are, except the few where it runs or failed already: so the best
-node is the emptiest of the others, kept in a heap which all services with the same constraints share, or else the best
-of those few. A service that runs on many nodes has a heap of its own, and one that wishes for a few nodes needs none.
-A decision costs the logarithm of the number of nodes, however many services there are.
+To a service, all nodes differ only in their load, except the few where it already runs or has failed. So the best node
+is the least loaded of the others, kept in a heap that all services with the same constraints share, or else the best of
+those few. A service that runs on many nodes gets its own heap, and one that is constrained to a few nodes needs none. A
+decision is logarithmic in the number of nodes, however many services there are.
 """
 
 import heapq
@@ -24,25 +24,25 @@ from pyswarm.proto.model.objects import Revision, Task
 from pyswarm.proto.model.spec import Placement
 
 Placed = tuple[Task, str, str]
-"""A task, the id of its node or "", and why it has none."""
+"""A task, the id of its node or "", and the reason if it has none."""
 
 WIDE_NODES: Final = 500
-"""A service that runs on so many nodes has a pool of its own: to look at all of them took each round milliseconds."""
+"""A service that runs on this many nodes gets its own pool: checking all of them took milliseconds in each round."""
 
 FEW_NODES: Final = 50
-"""So many are looked at one by one."""
+"""Up to this many candidate nodes are checked one by one."""
 
 FEW_TASKS: Final = 50
-"""For so many it does not pay to find out which nodes meet their constraints, if most do."""
+"""For so few tasks it does not pay to build a pool of the nodes that meet their constraints, if most do."""
 
 _NO_WISHES: Final = Placement()
 
 
 def place_plainly(task: Task, revision: Revision, table: NodeTable, now: float) -> str:
-    """Book the first task of a service that wishes for nothing on the emptiest node, and return that node's id.
+    """Book the first task of a service without placement requirements on the least loaded node; return that node's id.
 
-    "" leaves it to the long way, which comes to the same node. Where thousands of services have one task each, that
-    way takes about a tenth more time.
+    "" leaves the task to the general path, which would choose the same node. With thousands of single-task services,
+    that path takes about a tenth longer.
     """
     template = revision.task_template
     if (
@@ -99,7 +99,7 @@ def place_emptiest(
             apart.add(info.node.id)
             heapq.heappush(known, info.rank(service_id, revision.id, now))
             if number == 0 and pool is not None and company is not None and company.meant() == {info.node.id}:
-                # The others follow it there or nowhere.
+                # The remaining tasks must go to the same node or nowhere.
                 pool.put_back(aside)
                 pool = None
     if pool is not None and aside:
@@ -108,7 +108,7 @@ def place_emptiest(
 
 
 def known_nodes(apart: Iterable[str], revision: Revision, table: NodeTable, now: float) -> list[Rank]:
-    """Return a heap of the nodes that are not like the others to this service, by rank."""
+    """Return a heap, by rank, of the nodes that differ from all others for this service."""
     infos = (info for id in apart if (info := table.infos.get(id)) is not None)
     ranks = [i.rank(revision.service_id, revision.id, now) for i in infos if admits_by_nature(i, revision)]
     heapq.heapify(ranks)
@@ -126,9 +126,9 @@ def best_node(
     company: Company | None,
     unlike: tuple[str, ...] = (),
 ) -> NodeInfo | None:
-    """Return the best node with room, None when there is none. Nodes of the pool that cannot take it go to `aside`.
+    """Return the best node with capacity, or None. Nodes of the pool that cannot take the task are added to `skipped`.
 
-    `unlike` are constraints that the pool's nodes were not chosen by.
+    `unchecked` are constraints that the pool's nodes were not filtered by.
     """
     while pool is not None and (emptiest := pool.emptiest()) is not None:
         if (
@@ -150,7 +150,7 @@ def best_node(
 
 
 def _meant(revision: Revision, table: NodeTable, company: Company | None) -> Collection[str] | None:
-    """Return the ids of the nodes that constraints or affinities name, None when they leave it open."""
+    """Return the ids of the nodes that constraints or affinities select, None if they do not narrow them down."""
     constraints = revision.task_template.placement.constraints
     meant = table.facts.meant(constraints) if constraints else None
     near = company.meant() if company is not None else None
@@ -160,7 +160,7 @@ def _meant(revision: Revision, table: NodeTable, company: Company | None) -> Col
 def _pool(
     tasks: int, revision: Revision, table: NodeTable, meant: Collection[str] | None, service_id: str
 ) -> tuple[Pool, tuple[str, ...]]:
-    """Return the nodes to choose from, and the constraints that are still to be looked at."""
+    """Return the pool of nodes to choose from, and the constraints that must still be checked."""
     placement = revision.task_template.placement
     key = (placement.constraints, placement.platforms, table.need_of(revision))
     if (

@@ -1,7 +1,8 @@
-"""Nodes by what constraints ask of them, so that a task that may run on three of thousands looks at three (pure).
+"""Index of nodes by the attributes that constraints test, so that a task limited to three nodes checks only three
+(pure).
 
-What a node has is compared as placement does it: values without regard to case, names of architectures as images say
-them. `node.ip` asks for a network and is not found here.
+Values are compared as in placement.py: case-insensitively, and with architecture names as images spell them. `node.ip`
+tests for a network and is not indexed.
 """
 
 from collections import defaultdict
@@ -24,12 +25,12 @@ _Ids = dict[tuple[str, str], list[str]]
 
 
 class Facts:
-    """Looked up when somebody asks: most clusters have few constraints. True as long as no node changes."""
+    """Built lazily, since most clusters have few constraints. Valid as long as no node changes."""
 
     def __init__(self, nodes: Iterable[Node]) -> None:
         self._nodes = tuple(nodes)
         self._ids: dict[str, _Ids] = {}
-        """What was looked up: all labels in one go, and each of the other keys by itself."""
+        """The indexes built so far: one for all labels, and one for each other key."""
 
     def having(self, constraint: Constraint) -> Collection[str] | None:
         """Return the ids of the nodes of which `key==value` is true, None when that cannot be looked up."""
@@ -48,7 +49,7 @@ class Facts:
         return found.get((key, value.casefold()), ())
 
     def meant(self, constraints: Iterable[str]) -> Collection[str] | None:
-        """Return the ids outside of which no node meets all `constraints`, None when they do not say."""
+        """Return the ids of the only nodes that may meet all `constraints`, None if these do not narrow them down."""
         least: Collection[str] | None = None
         for constraint in map(parse_constraint, constraints):
             if constraint.is_equal and (found := self.having(constraint)) is not None:
@@ -56,7 +57,7 @@ class Facts:
         return least
 
     def excluded(self, constraints: Iterable[str]) -> int:
-        """Return how many nodes do not meet constraints of the kind `key!=value`, at most."""
+        """Return an upper bound on the number of nodes that fail constraints of the form `key!=value`."""
         found = [self.having(parse_constraint(text)) for text in constraints]
         return sum(len(self._nodes) if ids is None else len(ids) for ids in found)
 

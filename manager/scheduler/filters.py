@@ -1,8 +1,8 @@
-"""Which nodes can take a task, and in which words the others cannot (pure).
+"""Scheduler filters: which nodes can take a task, and the messages for those that cannot (pure).
 
-Each filter answers for one reason. The first one that refuses a node names it in the explanation. What only a change
-of the node itself can alter (`FIXED`) is judged once for all tasks that ask for the same; the rest changes
-with every task that is placed (`has_room`).
+Each filter checks one reason. The first that rejects a node provides the message. Filters whose result only a change of
+the node itself can alter (`FIXED`) are evaluated once for all tasks with the same requirements; the rest change with
+every task that is placed (`has_capacity`).
 """
 
 from collections import Counter
@@ -23,7 +23,7 @@ Filter = Callable[[NodeInfo, Revision], bool]
 
 
 class AffinityFilter(Protocol):
-    """Implemented by `Company`, which depends on the node table, and that on this module."""
+    """Implemented in affinity.py, which depends on the node table, which depends on this module."""
 
     def admits(self, info: NodeInfo, /) -> bool: ...
     def mount_refusal(self, info: NodeInfo, /) -> str: ...
@@ -51,7 +51,7 @@ def lacking(info: NodeInfo, wanted: Resources) -> tuple[str, ...]:
     short = [
         ("CPUs", wanted.nano_cpus > max(0, free.nano_cpus)),
         ("memory", wanted.memory_bytes > max(0, free.memory_bytes)),
-        # A node that does not say how many processes it can hold is believed to hold enough.
+        # A node that reports no process limit is assumed to have enough.
         ("processes", has_pids and wanted.pids > max(0, free.pids)),
     ]
     found = [name for name, is_short in short if is_short]
@@ -157,7 +157,7 @@ ALL: tuple[tuple[str, Filter], ...] = (
     MAX_REPLICAS,
     CONDITIONS,
 )
-"""In the order in which they are asked for a reason; affinity comes last, as it depends on other nodes as well."""
+"""In evaluation order. Affinity comes last, as it also depends on other nodes."""
 
 _ELIGIBILITY = (CONSTRAINTS, PLATFORM, NETWORKS, POWERS)
 
@@ -182,12 +182,14 @@ def refusal(info: NodeInfo, revision: Revision, company: AffinityFilter | None =
 
 
 def admits_by_nature(info: NodeInfo, revision: Revision) -> bool:
-    """Whether a node can take such a task as long as it has room."""
+    """Whether a node can take such a task, provided that it has capacity."""
     return all(admits(info, revision) for _, admits in FIXED)
 
 
 def has_room(info: NodeInfo, revision: Revision, company: AffinityFilter | None = None) -> bool:
-    """Whether a node that can take such a task has room for another one: the filters that are not `FIXED`."""
+    """Whether a node that passes the fixed filters has capacity for another such task: the filters that are not
+    `FIXED`.
+    """
     template = revision.task_template
     wanted = template.resources.reservations
     return (
@@ -208,7 +210,9 @@ def explain(refusals: Counter[str]) -> str:
 
 
 def means_the_same(one: str, other: str) -> bool:
-    """Whether two such sentences name the same reasons: on how many nodes changes all the time, and is no news."""
+    """Whether two such messages name the same reasons. The node counts are ignored, because they change all
+    the time.
+    """
     return one == other or (bool(one) and bool(other) and _reasons_in(one) == _reasons_in(other))
 
 

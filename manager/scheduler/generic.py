@@ -1,7 +1,7 @@
-"""What a node has left of its generic resources, and which pieces a task gets (pure but for the `Pieces` it changes).
+"""Generic resources, such as GPUs: what a node has left, and which units a task gets (no I/O).
 
-Counted pieces are taken by number, named ones by name, the first names first: so the same decision comes out of the
-same facts. What a task got is stored in it, and is what it gives back.
+Counted resources are taken by number, and named ones by name in sorted order, so the same state always yields the same
+decision. A task stores what it got, and gives back exactly that.
 """
 
 import heapq
@@ -14,14 +14,14 @@ Wanted = tuple[GenericResource, ...]
 
 
 class Pieces:
-    """A node's pieces that no task holds."""
+    """The generic resources of a node that no task holds."""
 
     def __init__(self, inventory: Wanted) -> None:
         self._inventory = frozenset(inventory)
         self._counted = Counter({piece.kind: piece.count for piece in inventory if not piece.name})
         self._named: defaultdict[str, set[str]] = defaultdict(set)
         self._in_order: defaultdict[str, list[str]] = defaultdict(list)
-        """Heaps of names, with those that have been taken since."""
+        """Heaps of names, including some that have been taken since."""
         for piece in inventory:
             if piece.name:
                 self._put(piece)
@@ -33,7 +33,7 @@ class Pieces:
         return self._counted[kind] + (len(self._named[kind]) if kind in self._named else 0)
 
     def choose(self, wanted: Wanted) -> Wanted:
-        """Return the pieces for a task; there must be enough."""
+        """Return the units for a task; there must be enough."""
         chosen: list[GenericResource] = []
         for need in wanted:
             names = self._first(need.kind, need.count)
@@ -44,7 +44,7 @@ class Pieces:
         return tuple(chosen)
 
     def hold(self, pieces: Collection[GenericResource]) -> bool:
-        """Whether these very pieces are here and free."""
+        """Whether exactly these units exist and are free."""
         counts = Counter({piece.kind: piece.count for piece in pieces if not piece.name})
         are_named = all(piece.name in self._named.get(piece.kind, ()) for piece in pieces if piece.name)
         return are_named and all(self._counted[kind] >= count for kind, count in counts.items())

@@ -1,11 +1,12 @@
-"""Which node has the data of a task, and whether the task waits for that node (pure but for the `NodeTable`).
+"""Volume-aware placement: which node has a task's data, and whether the task waits for it (pure but for the
+`NodeTable`).
 
-A volume is a directory of one node, unless its driver or options have other nodes reach the same data: those volumes do
-not count here (`codec/volume_options.py`). A task that went elsewhere would find an empty one, or one that was left
-there long ago: a database would begin anew, and its users would see nothing of theirs. So it goes back to the node
-where its slot ran last with these volumes, however full that is beside others. When the node does not take it (it is
-lost, drained or full, or the constraints exclude it) the task waits, unless its service can do without: with the volume
-policy `empty` it starts elsewhere then.
+A volume is a directory on one node, unless its driver or options let other nodes reach the same data; such volumes do
+not count here (`codec/volume_options.py`). A task that went elsewhere would find an empty or stale volume: a database
+would start from scratch, and its users would see none of their data. So the task returns to the node where its slot
+last ran with these volumes, however loaded that is. If the node does not take it (it is lost, drained or full, or the
+constraints exclude it) the task waits, unless its service has the volume policy `empty`, in which case it starts
+elsewhere.
 
 Jobs and services of one replica also follow data that other services wrote (`volume_locations.py`).
 """
@@ -72,7 +73,9 @@ def volumes_of(template: TaskSpec) -> frozenset[str]:
 
 
 def _waits(seen: Snapshot, service: Service | None) -> bool:
-    """Whether tasks of a service with volumes wait for their data: not before all managers know how to end that."""
+    """Whether tasks of a service with volumes wait for their data. They do so only once all managers support volume
+    policies.
+    """
     is_known = seen.cluster is None or seen.cluster.format >= SINCE["ServiceSpec.volume_policy"]
     return is_known and (service is None or service.spec.volume_policy is not VolumePolicy.EMPTY)
 
@@ -103,12 +106,12 @@ def scheduling_turn(seen: Snapshot, revision: Revision, task: Task) -> int:
 
 
 def home_id(service_name: str, slot: int) -> str:
-    """Return the id of what is remembered of a slot's data: a service of the same name finds it again."""
+    """Return the id of a slot's volume location record, which a service of the same name finds again."""
     return f"{service_name}.{slot}"
 
 
 def ran_last(seen: Snapshot, service_id: str, volumes: frozenset[str]) -> Mapping[int, Task]:
-    """Return the newest task of each slot that ran with one of the volumes: one that never did has left nothing."""
+    """Return each slot's newest task that ran with one of the volumes. A task that never ran has left no data."""
     had: dict[str, bool] = {}
     found: dict[int, Task] = {}
     for task in seen.tasks_of_service(service_id):
@@ -226,7 +229,7 @@ def _place_with_data(
     company: Company | None,
     now: float,
 ) -> tuple[Task, str, str] | None:
-    """Book the task on a node with its data, or say why it waits. Return None if it may go to any node."""
+    """Book the task on a node with its data, or return why it waits. Return None if it may go to any node."""
     waits = destination.is_required and _waits(seen, seen.service(revision.service_id))
     homes = destination.homes
     if not homes or (not waits and homes[0].last is not None and homes[0].last.move is not None):
@@ -295,7 +298,7 @@ def _why_not(
     if last is None or old is None:
         why_not = refusal(info, revision, company, is_tied=True)
     else:
-        # It was told to stop, and the new one starts only then: in the room that it leaves.
+        # The old task is stopping and the new one starts only afterwards, so it can use the old one's capacity.
         table.lift(last, old)
         why_not = refusal(info, revision, company, is_tied=True)
         table.put_back(last, old)

@@ -1,6 +1,6 @@
-"""Which services the tasks on nodes keep away, found by what those are called or labelled (mutable, owned by nodes.py).
+"""Index of the anti-affinities of placed tasks, by the service name or label they select (mutable, owned by nodes.py).
 
-`service!=web` on a node is of interest to `web` alone: any other service must not have to look at it.
+`service!=web` on a node concerns only `web`, so no other service should have to check it.
 """
 
 from collections import Counter, defaultdict
@@ -18,14 +18,15 @@ def label_value(node: Node, key: str) -> str:
 
 
 class Keepers:
-    """Told once of each node and affinity, however many tasks there have it."""
+    """Counts each pair of node and anti-affinity once, however many tasks on the node have it."""
 
     def __init__(self) -> None:
         self._kept: defaultdict[tuple[str, str], defaultdict[str, Counter[str]]] = defaultdict(
             lambda: defaultdict(Counter)
         )
-        """By a label of services ("": the name) and its value: by the nodes' label that is not to be shared ("": the
-        node itself), how many nodes there are of each value."""
+        """By service label ("" for the name) and its value, then by the topology label ("" for the node itself): the
+        number of nodes with each value.
+        """
 
     def add(self, node: Node, affinity: str) -> None:
         self._count(node, affinity, 1)
@@ -34,7 +35,9 @@ class Keepers:
         self._count(node, affinity, -1)
 
     def refused_to(self, service: Service) -> Mapping[str, Mapping[str, int]]:
-        """Return what a service must not share: by label ("": the node), the values at which others keep it away."""
+        """Return the topology values that other tasks' anti-affinities forbid to a service, by label (""
+        for the node).
+        """
         found: dict[str, Mapping[str, int]] = {}
         for label, value in (("", service.spec.name), *service.spec.labels.items()):
             for domain, values in self._kept.get((label, value.casefold()), {}).items():

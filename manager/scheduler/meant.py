@@ -1,4 +1,4 @@
-"""Which services an affinity means: the one that is called so, or all that carry a label.
+"""Resolve an affinity's selector to services: the one with that name, or all that carry a label.
 
 Mutable, owned by nodes.py.
 """
@@ -10,7 +10,7 @@ from pyswarm.proto.codec.affinity import Affinity
 
 
 class Meant:
-    """Walks over the services once for each label that affinities name, and again when the view is another one."""
+    """Scans the services once for each label that affinities name, and again when the snapshot changes."""
 
     def __init__(self) -> None:
         self._version = -1

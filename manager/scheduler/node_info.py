@@ -1,6 +1,6 @@
-"""What the scheduler knows of one node: capacity left, tasks by service, host ports, recent failures.
+"""The scheduler's state of one node: free capacity, tasks by service, host ports, recent failures.
 
-Mutable, and changed by nodes.py alone; knows nothing of time but what it is told.
+Mutable, and changed only by nodes.py. It reads no clock: the caller passes the time.
 """
 
 from collections import Counter
@@ -32,16 +32,16 @@ class NodeInfo:
     free: Resources
     active_total: int = 0
     tasks_of_service: dict[str, int] = field(default_factory=dict)
-    """Tasks that hold resources here, told to stop or not: what the filters go by."""
+    """Tasks that hold resources here, including those that are stopping. The filters use these counts."""
     leaving_of_service: dict[str, int] = field(default_factory=dict)
-    """Those of them that were told to stop: a newcomer is spread by the others."""
+    """Those of them that are stopping. Spreading ignores them."""
     failed_at: dict[str, list[float]] = field(default_factory=dict)
     """When tasks of a revision failed here, oldest first, at most `FAILURES_MAX`."""
     host_ports: Counter[tuple[int, str]] = field(default_factory=Counter)
     pieces: Pieces | None = None
     """Its generic resources; None when it has none."""
     keeps_away: Counter[str] = field(default_factory=Counter)
-    """The affinities of its tasks that keep others away, which a newcomer must heed as well."""
+    """The anti-affinities of its tasks, which new tasks must also respect."""
     encrypted: Container[str] = ()
     """Ids of the networks that are encrypted: one set for all nodes."""
     tolerated: Callable[[Revision], Severity] = field(default=lambda _: Severity.NONE, compare=False, repr=False)
@@ -139,5 +139,5 @@ def kept_away_by(revision: Revision) -> set[str]:
 
 
 def holds_resources(task: Task) -> bool:
-    """Whether a task counts on its node. One that was told to stop holds its resources until it has."""
+    """Whether a task counts on its node. A stopping task holds its resources until it has ended."""
     return bool(task.node_id) and TaskState.ASSIGNED <= task.status.state <= TaskState.RUNNING

@@ -1,9 +1,9 @@
-"""What the scheduler knows of the nodes: capacity left, tasks by service, host ports, recent failures.
+"""The scheduler's node table: free capacity, tasks by service, host ports and recent failures of all nodes.
 
-Built from one view and kept true to the store by its events, so that a decision never walks over all tasks. What a
-decision books counts at once, because the filters of the next one must see it (swarm mistake 39); it is confirmed when
-its event comes back from the store, or taken back when its write failed. Mutable, owned by whoever schedules; knows
-nothing of time but what it is told.
+It is built from one snapshot and updated from store events, so that a decision never walks over all tasks. A booking
+counts at once, because the filters of the next decision must see it (swarm mistake 39). It is confirmed when its event
+comes back from the store, or rolled back if its write failed. The table is mutable and owned by the scheduler's caller.
+It reads no clock.
 """
 
 import heapq
@@ -37,8 +37,7 @@ from pyswarm.proto.model.resources import GenericResource
 _ACTIVE_TOTAL = attrgetter("active_total")
 
 POOLS_KEPT = 32
-"""Pools of different conditions that are kept when tasks change: all of them are told of each node that becomes
-emptier."""
+"""How many pools are cached across task changes. Each must be updated whenever a node's load drops."""
 
 
 class Booking(Struct, frozen=True, gc=False):
@@ -57,7 +56,7 @@ class NodeTable:
     def __init__(self, seen: Snapshot) -> None:
         self.infos: dict[str, NodeInfo] = {}
         self.nodes_of_service: defaultdict[str, set[str]] = defaultdict(set)
-        """Nodes that hold tasks of a service: all others are equal to it, but for how full they are."""
+        """The nodes that hold tasks of each service. To that service, all other nodes differ only in their load."""
         self.failing: dict[str, set[str]] = {}
         """Nodes where tasks of a revision have failed, by its id."""
         self.penalties = Penalties()
@@ -65,14 +64,14 @@ class NodeTable:
         """Ids of the nodes with a condition that keeps tasks away."""
         self._tolerated: dict[object, Severity] = {}
         self.keepers_away = Keepers()
-        """Who is kept away from which nodes by the tasks there."""
+        """The anti-affinities of the tasks on all nodes."""
         self.meant = Meant()
         self.addresses = AddressTable()
         self.writers = WriterTable()
         self.encrypted = set(seen.ids_by(Network, "encrypted", YES))
-        """Ids of the networks that are."""
+        """Ids of the encrypted networks."""
         self.filled: list[str] = []
-        """Ids of the nodes that took a task by our own decision, since somebody has cleared this (refusals.py)."""
+        """Ids of the nodes on which tasks were booked since this was last cleared (refusals.py)."""
         self._facts: Facts | None = None
         self._booked: dict[str, Booking] = {}
         """What was decided and has not come back from the store, by task id."""
@@ -85,14 +84,13 @@ class NodeTable:
 
     @property
     def facts(self) -> Facts:
-        """Nodes by what constraints ask of them."""
+        """The index of nodes by the attributes that constraints test."""
         if self._facts is None:
             self._facts = Facts(info.node for info in self.infos.values())
         return self._facts
 
     def need_of(self, revision: Revision) -> Hashable:
-        """Return what its networks and powers ask of a node: part of the name of each condition that nodes are pooled
-        by."""
+        """Return what a revision's networks and privileges require of a node. It is part of every pool's key."""
         template = revision.task_template
         return template.networks and need_of(template.networks, self.encrypted), powers_of(template.container_spec)
 
@@ -107,10 +105,10 @@ class NodeTable:
             severity = self._tolerated[key] = lowest_severity(infos, revision)
         return severity
 
-    # -- what the store says
+    # -- store events
 
     def other_changed(self, event: Event) -> None:
-        """Take one step of a network, a service or an attachment."""
+        """Apply a change of a network, a service or an attachment."""
         self.addresses.other_changed(event)
         self.writers.service_changed(event)
         if isinstance(network := event.object, Network) and network.spec.is_encrypted:
@@ -120,7 +118,7 @@ class NodeTable:
                 self.encrypted.add(network.id)
 
     def node_changed(self, node: Node, seen: Snapshot) -> None:
-        """Take a new or changed node; `seen` is the view after the change."""
+        """Apply a new or changed node; `snapshot` is the state after the change."""
         self._forget_node(node.id)
         self._read_node(node, seen)
         self.writers.wake_all()
@@ -136,7 +134,7 @@ class NodeTable:
         self._forget_pools()
 
     def task_changed(self, old: Task | None, new: Task | None, seen: Snapshot) -> None:
-        """Take one step of a task, either side None when it was created or deleted."""
+        """Apply a change of a task. `old` is None for a creation, `new` for a deletion."""
         if new is not None and self.confirm(new):
             return
         self.addresses.task_changed(old, new)
@@ -166,7 +164,7 @@ class NodeTable:
             self.penalties.record_failure(new, seen)
 
     def confirm(self, task: Task) -> bool:
-        """Return whether a task is now what it was booked as: then it has been counted, and is no mere decision."""
+        """Confirm a task's booking if the stored task matches it, and return whether it did. It is counted already."""
         booked = self._booked.get(task.id)
         if booked is None or booked.node_id != task.node_id or not (holds_resources(task) and task.is_wanted):
             return False
@@ -175,10 +173,10 @@ class NodeTable:
             self.addresses.task_changed(None, task)
         return True
 
-    # -- what the scheduler decides
+    # -- the scheduler's decisions
 
     def book(self, task: Task, info: NodeInfo, revision: Revision) -> None:
-        """Count a task on a node before the store says so."""
+        """Count a task on a node before that is written to the store."""
         pieces: tuple[GenericResource, ...] = ()
         if info.pieces is not None and (wanted := revision.task_template.resources.reservations.generic):
             pieces = info.pieces.choose(wanted)
@@ -191,7 +189,7 @@ class NodeTable:
             self._enter_packed(info)
 
     def is_booked(self, task_id: str) -> bool:
-        """Whether a task was placed and the store has not said so yet."""
+        """Whether a task was placed and the store has not confirmed it yet."""
         return task_id in self._booked
 
     def pieces_for(self, task: Task) -> tuple[GenericResource, ...]:
@@ -199,7 +197,7 @@ class NodeTable:
         return self._booked[task.id].pieces
 
     def take_back(self, tasks: Iterable[Task]) -> None:
-        """What was decided for these tasks was not written."""
+        """Roll back the bookings of tasks whose placement was not written."""
         for task in tasks:
             self.addresses.take_back(task)
             booked = self._booked.pop(task.id, None)
@@ -209,7 +207,7 @@ class NodeTable:
                 self._give_back(booked.node_id, booked.revision, booked.pieces)
 
     def lift(self, task: Task, revision: Revision) -> None:
-        """Count a task of the store as gone from its node, to see what then would be; `put_back` undoes it."""
+        """Temporarily remove a stored task from its node, for a what-if check; `put_back` undoes it."""
         self._give_back(task.node_id, revision, task.assigned_generic)
         self._enter_packed(self.infos[task.node_id])
 
@@ -229,10 +227,10 @@ class NodeTable:
         *,
         among: Collection[str] | None = None,
     ) -> Pool:
-        """Return the nodes that `admits` lets in, by how many tasks they have; `key` names the condition.
+        """Return the nodes that `admits` accepts, ordered by task count; `key` identifies the predicate.
 
-        With `service_id`, tasks of that service count first. `among` are the only nodes that it may let in, where that
-        is known. Kept from decision to decision until a node changes, whatever becomes of its tasks.
+        With `service_id`, tasks of that service count first. `among` are the only nodes that it may accept, if known.
+        The pool is cached until a node changes; task changes do not invalidate it.
         """
         pool = self._pools.get((key, service_id))
         if pool is None:
@@ -256,8 +254,11 @@ class NodeTable:
         return found
 
     def packed(self, key: object, admits: Callable[[NodeInfo], bool]) -> list[Packed]:
-        """Return a heap of the nodes that `admits` lets in, the fullest first, kept as long as nothing but our own
-        bookings changes. These add their node anew: an entry that is out of date counts for nothing (`is_current`)."""
+        """Return a heap of the nodes that `admits` accepts, the fullest first, cached while only our own bookings
+        change.
+
+        A booking pushes a new entry for its node; stale entries are ignored (`is_current`).
+        """
         heap = self._packed.get(key)
         if heap is None:
             heap = [_packed(info) for info in self.infos.values() if admits(info)]
@@ -270,8 +271,8 @@ class NodeTable:
         return entry == _packed(self.infos[entry[2]])
 
     def apart(self, revision: Revision, now: float) -> set[str]:
-        """Return the nodes that are not like all others to a revision: its service runs there, or it fails there."""
-        # Looked for first: nothing of that is true of most services when their first task is placed.
+        """Return the nodes that differ from all others for a revision: its service runs there, or it fails there."""
+        # Fast path: none of that applies to most services when their first task is placed.
         is_new = revision.service_id not in self.nodes_of_service
         if is_new and not self.penalties.revisions and (not self.failing or revision.id not in self.failing):
             return set()
@@ -287,7 +288,7 @@ class NodeTable:
             id for id in dict.fromkeys((*ids, *self.penalties.penalized_nodes(revision_id, now))) if id in self.infos
         ]
 
-    # -- within
+    # -- internals
 
     def _read_node(self, node: Node, seen: Snapshot) -> list[Task]:
         """Add a node with its tasks, and return those of them that have failed."""
@@ -349,7 +350,7 @@ class NodeTable:
         if revision is not None:
             self._give_back(task.node_id, revision, task.assigned_generic, is_active=task.is_wanted)
         elif (info := self.infos.get(task.node_id)) is not None:
-            # Deleted in the same entry: count the node's tasks anew.
+            # The revision was deleted in the same entry, so recount the node's tasks.
             self.node_changed(info.node, seen)
 
     def _take(

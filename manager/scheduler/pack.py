@@ -1,8 +1,8 @@
-"""Place a group of tasks on as few nodes as possible: each on the fullest node that still has room (pure).
+"""The binpack strategy: place each task on the fullest node that still has capacity (pure).
 
-How full a node is counts in reservations (nodes.py), so services that reserve nothing all go to one node. The fullest
-nodes come from a heap which all services of the same constraints and reservations share: a decision costs the logarithm
-of their number.
+Fullness is measured in reservations (nodes.py), so services that reserve nothing all go to one node. The fullest nodes
+come from a heap shared by all services with the same constraints and reservations, so a decision is logarithmic in the
+number of nodes.
 """
 
 import heapq
@@ -58,9 +58,9 @@ def _fullest(
     table: NodeTable,
     company: Company | None,
 ) -> NodeInfo | None:
-    """Return the fullest node with room, None when there is none. Entries without room go to `aside`.
+    """Return the fullest node with capacity, or None. Entries without capacity are added to `skipped`.
 
-    But not those without the resources: the heap is for these reservations, and nodes only fill up.
+    Entries that lack the resources are dropped instead: the heap is for these reservations, and nodes only fill up.
     """
     wanted = revision.task_template.resources.reservations
     while heap:

@@ -1,12 +1,12 @@
 """Penalize nodes that recently failed to start tasks, whether or not they report a condition (mutable).
 
 A node that rejects every task stays the emptiest, and would get the next one too. This covers the seconds until its
-condition arrives, causes that no probe detects, and agents that report no conditions. A penalty only changes the
-order of nodes; it never leaves a task pending. Owned by nodes.py, which also counts repeated crashes.
+condition arrives, causes that no probe detects, and agents that report no conditions. A penalty only changes the order
+of nodes; it never leaves a task pending. Owned by nodes.py, which also counts repeated crashes.
 
 A failed start alone weighs as much as one more task of the service, so that a registry outage does not herd all
-replicas onto the one node that has not tried yet. The node is ranked last once it is shown to be at fault: it says so,
-or the same revision runs on another node.
+replicas onto the one node that has not tried yet. The node is ranked last once it is shown to be at fault: it reports a
+condition, or the same revision runs on another node.
 """
 
 from collections.abc import Iterable
@@ -91,7 +91,7 @@ class Penalties:
         self._last_start_at.pop(node_id, None)
 
     def has_failed(self, node_id: str, revision_id: str, now: float) -> bool:
-        """Return whether the node recently failed to start a task of the revision, whoever was at fault."""
+        """Return whether the node recently failed to start a task of the revision, regardless of fault."""
         revision = self.revisions.get(revision_id)
         return revision is not None and revision.failed_at.get(node_id, -PENALTY_SECONDS) + PENALTY_SECONDS > now
 

@@ -1,7 +1,7 @@
-"""The nodes that a condition lets in, the one that shall take the next task first (mutable, owned by nodes.py).
+"""A priority queue of the nodes that pass a predicate, least loaded first (mutable, owned by nodes.py).
 
-A heap whose entries are numbers: a count, and behind it the node's place among their ids. Each decision compares some
-twenty entries, and with pairs of a number and a text that was a tenth of what it costs.
+The heap's entries are integers: a task count in the high bits, and the node's index among the sorted ids in the low
+bits. Each decision compares some twenty entries, and with (count, id) tuples that was a tenth of its cost.
 """
 
 import heapq
@@ -15,18 +15,18 @@ _PLACE_BITS: Final = 32
 _PLACE: Final = (1 << _PLACE_BITS) - 1
 
 ENTRIES_OF_A_NODE_MAX: Final = 4
-"""How many there may be of each in the mean: nodes that become emptier again and again get new ones."""
+"""The limit on the average number of entries per node. A node gets a new entry each time its load drops."""
 
 
 class Pool:
-    """A node that takes a task keeps its entry as it was, so a count may be too small, never too large: `emptiest`
-    looks it up when it comes to it.
+    """Entries are updated lazily: a node that takes a task keeps its entry, so a count may be too small but never too
+    large. `emptiest` corrects an entry when it reaches the top.
     """
 
     __slots__ = ("_count", "_heap", "_ids", "_infos")
 
     def __init__(self, infos: Mapping[str, NodeInfo], ids: Iterable[str], count: Callable[[NodeInfo], int]) -> None:
-        """`count` says how full a node is: a number that grows with each task that it takes, or stays."""
+        """`count` returns a node's load, which must not decrease when the node takes a task."""
         self._infos = infos
         self._count = count
         self._ids = sorted(ids)
@@ -34,7 +34,7 @@ class Pool:
         self._fill()
 
     def _fill(self) -> None:
-        """Begin anew, with one entry for each node."""
+        """Rebuild the heap with one entry for each node."""
         self._heap = [self._entry(place) for place in range(len(self._ids))]
         heapq.heapify(self._heap)
 
@@ -50,7 +50,7 @@ class Pool:
             count = count_of(info)
             if entry >> _PLACE_BITS == count:
                 return info
-            # It took tasks since: let it find its new place.
+            # The node has taken tasks since: reinsert it with its current count.
             heapq.heapreplace(heap, count << _PLACE_BITS | entry & _PLACE)
         return None
 
@@ -63,7 +63,7 @@ class Pool:
             heapq.heappush(self._heap, self._entry(place))
 
     def has_become_emptier(self, node_id: str) -> None:
-        """Give a node, if it is in here, a better entry; the one that it has is put right when it comes up."""
+        """Add a better entry for a node that is in this pool. Its old entry is corrected when it reaches the top."""
         place = bisect_left(self._ids, node_id)
         if place == len(self._ids) or self._ids[place] != node_id:
             return

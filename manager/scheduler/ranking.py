@@ -1,8 +1,8 @@
-"""The best leaf of a tree whose leaves are compared level by level (mutable, of one decision).
+"""Hierarchical priority queue: the best leaf of a tree that is compared level by level (mutable, for one decision).
 
-Labels of nodes make a tree: regions hold zones, zones hold nodes. What goes to the emptiest zone of the emptiest region
-has to compare regions first, then their zones. A task that is placed changes the load of one leaf and of what it lies
-in, and costs the logarithm of what lies there beside them.
+Node labels form a tree: regions contain zones, and zones contain nodes. To find the emptiest zone of the emptiest
+region, regions are compared first, then their zones. Placing a task changes the load of one leaf and its ancestors, at
+a cost logarithmic in the number of their siblings.
 """
 
 import heapq
@@ -11,16 +11,16 @@ from collections.abc import Callable, Iterable
 from typing import Any
 
 Path = tuple[str, ...]
-"""The names on the way to a leaf or to what holds it; () is the whole."""
+"""The names on the way to a leaf or an inner node; () is the root."""
 
 Key = tuple[Any, ...]
 
 
 class Ranking:
-    """Loads may grow as they like: `best` looks them up. Of one that became less it has to be told (`eased`)."""
+    """Loads may grow freely, because `best` looks them up. A decrease must be reported with `load_decreased`."""
 
     def __init__(self, leaves: Iterable[Path], load_of: Callable[[Path], Any]) -> None:
-        """`load_of` says how loaded a leaf, or what holds leaves, is: the least comes first, of equals by name."""
+        """`load_of` returns the load of a leaf or an inner node. The lowest comes first; ties are broken by name."""
         self._load_of = load_of
         below: defaultdict[Path, set[Path]] = defaultdict(set)
         self._leaves = set(leaves)
@@ -28,7 +28,7 @@ class Ranking:
             for depth in range(len(leaf)):
                 below[leaf[:depth]].add(leaf[: depth + 1])
         self._queues: dict[Path, list[tuple[Key, Path]]] = {}
-        # The innermost first: what holds others is as good as the best of them.
+        # Innermost first: an inner node's key includes that of its best child.
         for path in sorted(below, key=len, reverse=True):
             queue = [(key, each) for each in below[path] if (key := self._key(each)) is not None]
             heapq.heapify(queue)
@@ -53,7 +53,7 @@ class Ranking:
         self._leaves.discard(leaf)
 
     def eased(self, leaf: Path) -> None:
-        """A leaf, or what holds it, has less load than before."""
+        """Record that the load of a leaf, or of its ancestors, has decreased."""
         for depth in range(len(leaf), 0, -1):
             key = self._key(leaf[:depth]) if leaf[: depth - 1] in self._queues else None
             if key is not None:

@@ -1,7 +1,7 @@
-"""What nothing is left for, and in which words: remembered while one round of tasks is placed (mutable).
+"""Cache of the requirements that no node can meet, and their messages, for one scheduling round (mutable).
 
-Nodes only fill up meanwhile. So what was refused to one task is refused to all that want the same or more, and nobody
-has to look at thousands of nodes again to say so.
+Nodes only fill up during a round. So a rejection of one task applies to all tasks that need the same or more, without
+checking thousands of nodes again.
 """
 
 from collections import Counter
@@ -14,7 +14,7 @@ from pyswarm.proto.model.objects import Revision
 from pyswarm.proto.model.resources import NO_RESOURCES, Resources
 
 REMEMBERED_MAX: Final = 8
-"""Reservations of which is remembered which nodes lack them: each is looked at for every task that is placed."""
+"""How many reservations are cached with the nodes that lack them. Each is checked for every task that is placed."""
 
 
 class _Short:
@@ -45,7 +45,7 @@ class Refusals:
         table.filled.clear()
         self._said: dict[object, str] = {}
         self._nowhere: list[tuple[Resources, str]] = []
-        """Reservations that no node has left, whatever else is wished, and the words for it."""
+        """Reservations that no node has left, regardless of other requirements, each with its message."""
         self._short: dict[Resources, _Short] = {}
         self._unready: frozenset[str] | None = None
 
@@ -60,7 +60,7 @@ class Refusals:
         return "" if company is not None else self._said.get(wishes_of(revision, self._table), "")
 
     def note(self, revision: Revision, company: Company | None) -> str:
-        """Take in that no node could take a task of the revision; return why."""
+        """Record that no node could take a task of the revision; return why."""
         reasons = self._reasons(revision, company)
         why_not = explain(reasons)
         self._said[wishes_of(revision, self._table) if company is None else None] = why_not
@@ -75,7 +75,7 @@ class Refusals:
         meant = self._table.facts.meant(placement.constraints) if company is None else None
         if meant is None:
             return Counter(refusal(info, revision, company) for info in infos.values())
-        # All others do not meet the constraints, unless a filter that is asked before has refused them.
+        # All other nodes fail the constraints, unless an earlier filter has rejected them.
         unready, short = self._find_unready(), self._find_short(revision.task_template.resources.reservations)
         unready_meant, short_meant = sum(id in unready for id in meant), sum(id in short for id in meant)
         reasons = Counter(refusal(infos[id], revision) for id in meant)
@@ -100,7 +100,7 @@ class Refusals:
 
 
 def wishes_of(revision: Revision, table: NodeTable) -> object:
-    """Return what two revisions that nothing is left for have in common."""
+    """Return a key that is equal for revisions with the same placement requirements."""
     placement, resources = revision.task_template.placement, revision.task_template.resources
     own = revision.service_id if placement.max_replicas else ""
     need = table.need_of(revision)

@@ -1,9 +1,9 @@
-"""Choose a node for every task that waits for one (pure but for the `NodeTable` it books in).
+"""The scheduler's entry point: choose a node for every pending task (pure but for the `NodeTable` it books in).
 
-Tasks of one service revision are placed as a group: on the emptiest nodes (emptiest.py), spread over their labels
-(spread.py), or packed together (pack.py), as the service wishes. Tasks that have data on a node return there, or
-wait for it (home.py). What nothing is left for is found out once for all that want the same (refusals.py). A task gets
-its addresses with its node, and no node while one of its networks is full (allocator/addresses.py).
+Tasks of one service revision are placed as a group, by the service's strategy: on the least loaded nodes (emptiest.py),
+spread over node labels (spread.py), or binpacked (pack.py). Tasks that have data on a node return there or wait for it
+(home.py). A rejection is computed once for all tasks with the same requirements (refusals.py). A task gets its
+addresses with its node, and gets no node while one of its networks is full (allocator/addresses.py).
 """
 
 from collections import Counter, defaultdict
@@ -28,10 +28,10 @@ from pyswarm.proto.model.states import PlacementStrategy, TaskState
 
 
 def schedule(seen: Snapshot, waiting: Iterable[Task], *, now: float, table: NodeTable | None = None) -> Plan:
-    """Assign the `waiting` tasks (PENDING and wanted) to nodes; those that fit nowhere are told why.
+    """Assign the `waiting` tasks (PENDING and wanted) to nodes. Those that fit nowhere get the reason in their status.
 
-    `table` is what is known of the nodes (made from `seen` when it is not given); decisions are booked in it.
-    The changes are stamped with `now`, as a writer would.
+    Decisions are booked in `table`, which is built from `snapshot` if it is not given. The changes are stamped with
+    `now`, as a writer would.
     """
     groups: defaultdict[str, list[Task]] = defaultdict(list)
     for task in waiting:
@@ -94,7 +94,8 @@ def place_one(
 ) -> str:
     """Return the node that one task would get, "" for none, and book the decision.
 
-    Whoever places many of a service one by one gives it a pool of its own from fewer nodes on (`wide_nodes`).
+    A caller that places many tasks of a service one by one lowers `wide_nodes`, so that the service gets its own pool
+    sooner.
     """
     company = company_for(seen, revision, table)
     placed = _placed(seen, [task], revision, table, now, Refusals(table), company, wide_nodes=wide_nodes)

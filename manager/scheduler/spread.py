@@ -1,8 +1,8 @@
-"""Place a group of tasks with spread preferences: over the values of node labels first, then over nodes (pure).
+"""Spread preferences: place a group of tasks evenly over the values of node labels first, then over nodes (pure).
 
-Each task goes to the branch of the label values that has least of its service, outermost label first, of equals to the
-emptiest, and there to the best node. Nodes without the label form a branch of their own, and a branch without room is
-left out (SwarmKit nodeset.go).
+Each task goes to the branch of label values with the fewest tasks of its service, outermost label first. Ties go to the
+least loaded branch, and within it to the best node. Nodes without the label form their own branch, and a branch without
+capacity is skipped (SwarmKit nodeset.go).
 """
 
 import heapq
@@ -47,7 +47,7 @@ class Spreading:
         self._aside: defaultdict[Path, list[int]] = defaultdict(list)
         self._ranking = Ranking(self._branches.pools, self._load_of)
         self._failing: list[Path] | None = []
-        """Branches set aside because only failing nodes have room there; None once they are all that is left."""
+        """Branches skipped because only failing nodes have capacity there; None once they are all that is left."""
 
     def place(self, task: Task) -> str:
         """Return the task's node, "" when there is none, and book the decision."""
@@ -79,7 +79,7 @@ class Spreading:
         return ""
 
     def changed(self, info: NodeInfo, tasks: int) -> None:
-        """A node has so many tasks of the revision more than before, or less, that were not placed here."""
+        """Record that a node's count of the revision's tasks changed by `tasks` outside of this object."""
         branch = self._branch_of(info)
         self._add(branch, tasks)
         if info.node.id in self._branches.branch_of:
@@ -87,7 +87,7 @@ class Spreading:
             self._ranking.add(branch)
 
     def end(self) -> None:
-        """Let others have the nodes that had no room for this revision."""
+        """Return the nodes that had no capacity for this revision to the shared pools."""
         for branch, places in self._aside.items():
             self._branches.pools[branch].put_back(places)
 

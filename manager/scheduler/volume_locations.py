@@ -118,7 +118,7 @@ class VolumeLocations:
 def local_volumes(template: TaskSpec, service_name: str, slot: int) -> dict[str, bool]:
     """Return the names of the node-local volumes of a slot, and whether each is mounted for writing.
 
-    A volume that is named after one task, or after the service's id, is nobody else's and is left out.
+    A volume that is named after one task, or after the service's id, cannot be shared and is left out.
     """
     volumes: dict[str, bool] = {}
     for mount in template.container_spec.mounts:

@@ -1,8 +1,8 @@
 """Which tasks write which volumes and host paths, and which tasks wait for them (mutable; part of the `NodeTable`).
 
-A task is a writer from the moment it is booked on a node until that node reports its end. If the node is lost, nobody
-can tell whether the task still writes: a task that needs the same shared storage exclusively then waits until the node
-is back or removed. The rule itself is in `proto/codec/mount_claims.py`.
+A task is a writer from when it is booked on a node until that node reports its end. If the node is lost, it is unknown
+whether the task still writes: a task that needs the same shared storage exclusively then waits until the node is back
+or removed. The rule itself is in `proto/codec/mount_claims.py`.
 """
 
 from collections.abc import Container, Iterable, Iterator

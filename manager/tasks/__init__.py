@@ -1,1 +1,1 @@
-"""What is true of a task whoever asks: who may change its state, and whether its node may keep it (pure)."""
+"""Task rules shared by all components: who may change a task's state, and whether it may stay on its node (pure)."""

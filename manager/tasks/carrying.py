@@ -1,6 +1,6 @@
-"""What a task's networks ask of its node, and in which words a node lacks it (pure).
+"""Check whether a node supports a task's networks, and describe what it lacks (pure).
 
-The scheduler's filter and connecting a container by hand both ask here, so that they never disagree.
+The scheduler's filter and `network connect` both use this, so that they never disagree.
 """
 
 from collections.abc import Container, Sequence
@@ -15,7 +15,7 @@ NO_OVERLAY: Final = "no overlay networks"
 NO_ENCRYPTION: Final = "cannot encrypt (no WireGuard)"
 
 LACKS_CHARACTERS_MAX: Final = 160
-"""Of what a node says that it lacks: it is stored with each task that waits."""
+"""How much of a node's `lacks` text is kept, since it is stored with each waiting task."""
 
 
 class Need(IntEnum):
@@ -34,7 +34,7 @@ def stored_ids(references: Sequence[NetworkReference]) -> tuple[str, ...]:
 
 
 def need_of(references: Sequence[NetworkReference], encrypted: Container[str]) -> Need:
-    """Return what these networks ask of a node; `encrypted` holds the ids of those that are."""
+    """Return what these networks require of a node; `encrypted` holds the ids of encrypted networks."""
     need = Need.NOTHING
     for reference in references:
         id = reference.network_id

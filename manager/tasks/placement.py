@@ -21,12 +21,14 @@ def is_lost(node: Node | None) -> bool:
 
 
 def is_being_emptied(seen: Snapshot, tasks: Iterable[Task]) -> bool:
-    """Whether one of a slot's tasks that was told to stop may still run: its work must not be done once more."""
+    """Whether one of a slot's stopping tasks may still run, in which case its work must not be started again."""
     return any(is_stopping(seen, task) for task in tasks)
 
 
 def is_stopping(snapshot: Snapshot, task: Task) -> bool:
-    """Return whether a task that is no longer wanted may still run. On a node that is lost nobody can tell."""
+    """Return whether a task that is no longer wanted may still run. On a lost node that is unknown, and
+    counts as no.
+    """
     if task.is_wanted or not TaskState.ASSIGNED <= task.state <= TaskState.RUNNING:
         return False
     node = snapshot.node(task.node_id)

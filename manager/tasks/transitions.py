@@ -1,7 +1,7 @@
-"""Who may take a task's observed state from where to where: the table is the documentation, and all go through it.
+"""The task state machine: which component may move a task's observed state from where to where.
 
-Managers write `desired_state`; `status` belongs to the orchestrator and scheduler until a task is ASSIGNED, to
-the agent of its node after that, and to the reaper when that node is gone for good. Both states only grow.
+Managers write `desired_state`. `status` belongs to the orchestrator and scheduler until a task is ASSIGNED, to the
+agent of its node after that, and to the reaper when that node is permanently gone. Both states only increase.
 """
 
 from enum import StrEnum
@@ -79,9 +79,9 @@ def observe(task: Task, status: TaskStatus, *, by: Actor, node_id: str | None = 
 
 
 def desire(task: Task, state: TaskState, why: str = "") -> Task:
-    """Return the task with a desired state at least as high as `state`: wishes only grow.
+    """Return the task with a desired state at least as high as `state`: the desired state never decreases.
 
-    `why` is remembered when it is to stop; the first reason stays.
+    `why` is recorded as the reason to stop; the first reason stays.
     """
     if task.desired_state >= state:
         return task

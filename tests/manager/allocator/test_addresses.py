@@ -1,4 +1,4 @@
-"""Addresses of tasks: one holder each, in turn, and whoever waits for one gets it when it is free."""
+"""Task addresses: one holder each, allocated round-robin, and a waiting task gets one when it is freed."""
 
 from collections import Counter
 from contextlib import suppress
@@ -36,7 +36,7 @@ SERVICES = {
 
 
 class Leader:
-    """The scheduler's side of a manager: it hears of commits, and has its decisions written, when it is told to."""
+    """The scheduler's side of a manager. The test controls when it sees commits and when its decisions are written."""
 
     def __init__(self, small: Network = SMALL) -> None:
         places = [with_overlay(a_node(f"n{n}"), n) for n in (1, 2)]
