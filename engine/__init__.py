@@ -1,4 +1,4 @@
 """`pyswarm-engine`: the Docker Engine API of a node.
 
-HTTP in front, our gRPC behind; it keeps nothing that must survive.
+It translates HTTP requests to pyswarm's gRPC calls, and holds no persistent state.
 """

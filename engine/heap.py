@@ -1,7 +1,8 @@
-"""Let the C library keep freed memory while archives pass through, and have it give all of it back afterwards.
+"""malloc tuning: retain freed memory while archives are streamed, and return it to the kernel afterwards.
 
-The engine is started so that the largest pieces get pages of their own from the kernel, and little is kept. A piece of
-an archive is copied a dozen times on its way, and to get its pages anew for each copy takes three quarters of the time.
+The engine starts with low mmap and trim thresholds, so large buffers get their own pages and little memory is retained.
+But each chunk of an archive is copied a dozen times, and getting new pages for each copy takes three quarters of the
+time.
 """
 
 import os
@@ -11,7 +12,7 @@ from functools import cache
 from typing import Any, Final
 
 _ROOMY: Final = {"MALLOC_TRIM_THRESHOLD_": (-1, 16 << 20), "MALLOC_MMAP_THRESHOLD_": (-3, 4 << 20)}
-"""By the variable with which it was set at the start: its number for mallopt(3), and its value meanwhile."""
+"""By the environment variable that set it at startup: the mallopt(3) parameter, and its value while streaming."""
 
 _users: Final[set[object]] = set()
 
@@ -24,14 +25,14 @@ def _libc() -> Any:
 
 
 def trim_heap() -> None:
-    """Give the kernel back what was freed. musl has no such call, and needs none."""
+    """Return freed memory to the kernel. musl has no such call, and needs none."""
     if hasattr(_libc(), "malloc_trim"):
         _libc().malloc_trim(0)
 
 
 @contextmanager
 def roomy_heap() -> Iterator[None]:
-    """Does nothing in a process that was started without those variables, or whose C library is not GNU's."""
+    """Raise the thresholds for the duration of the block. Does nothing without those variables, or without glibc."""
     if not all(os.environ.get(name, "").isdecimal() for name in _ROOMY) or not hasattr(_libc(), "malloc_trim"):
         yield
         return

@@ -1,6 +1,6 @@
-"""Which container a client means, by the rule of `proto/codec/name_resolution.py`.
+"""Resolve a container name or id from a client, by the rules in `proto/codec/name_resolution.py`.
 
-The worker is not asked, so that streams and files can be had while it is away.
+The worker is not queried, so that streams and files remain available while it is down.
 """
 
 from contextlib import suppress
@@ -23,7 +23,7 @@ def is_task(container: pb.Container) -> bool:
 
 
 def is_own(container: pb.Container) -> bool:
-    """Whether the worker's `Local` keeps it."""
+    """Whether it is a standalone container, which the worker's `Local` service manages."""
     return container.config.restartable and not is_task(container)
 
 
@@ -32,7 +32,7 @@ def is_up(container: pb.Container) -> bool:
 
 
 async def find_container(node: Node, name: str) -> pb.Container:
-    """Return the runtime's record, whose `id` is what daemons are asked with; clients are told `shown_id` of it."""
+    """Return the runtime's record. Daemons take its `id`; clients get the `shown_id` of that."""
     if shown_id(name) == name:
         with suppress(NotFound):
             return await node.runtime.GetContainer(pb.ContainerId(id=name))
@@ -57,7 +57,7 @@ async def _find_task(node: Node, reference: str) -> "TaskMatch | None":
 
 
 async def tell(node: Node, container: pb.Container, action: str, **attributes: str) -> None:
-    """Add to the node's events what only the engine knows of."""
+    """Record a container event that only the engine knows about."""
     await node.runtime.TellEvent(pb.ContainerEvent(action=action, id=container.id, attributes=attributes))
 
 

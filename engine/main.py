@@ -1,20 +1,20 @@
 """`pyswarm-engine`, the Docker Engine API of a node.
 
-    pyswarm-engine [--root ROOT]
+   pyswarm-engine [--root ROOT]
 
-pyswarmd starts it when the first client connects, and gives it the listening sockets as systemd would. SIGTERM ends it,
-and so does a long time without clients.
+pyswarmd starts it when the first client connects, and passes it the listening sockets as in systemd's socket
+activation. It exits on SIGTERM, or after a long time without clients.
 """
 
 import sys
 
 if __name__ == "__main__" and "ssl" not in sys.modules:
-    # asyncio does without, and http/tls.py has OpenSSL loaded where a node listens on TCP: 1.5 MiB less on the others.
+    # asyncio works without ssl, and http/tls.py loads OpenSSL only on nodes that listen on TCP. This saves 1.5 MiB.
     sys.modules["ssl"] = None  # type: ignore[assignment]
     import asyncio
 
     del sys.modules["ssl"]
-    # hashlib has Python's own digests in its place, which will do for the little that is hashed here: 1 MiB less.
+    # hashlib falls back to Python's built-in digests, which suffice for the little hashing here. This saves 1 MiB.
     sys.modules.setdefault("_hashlib", None)  # type: ignore[arg-type]
 
 import asyncio
@@ -46,7 +46,7 @@ IDLE_SECONDS: Final = 1800.0
 async def serve(
     paths: NodePaths, sockets: Sockets, settings: EngineSettings, idle_seconds: float = IDLE_SECONDS
 ) -> None:
-    """Run until SIGTERM or SIGINT, or until nobody needs it."""
+    """Run until SIGTERM or SIGINT, or until the idle timeout."""
     start_heartbeat()
     loop = asyncio.get_running_loop()
     told = asyncio.Event()
@@ -83,22 +83,24 @@ async def serve(
 
 
 def _give_back() -> None:
-    # Calls that have ended hold their buffers in cycles, and an engine at rest allocates too little for a collection.
+    # Finished calls hold their buffers in reference cycles, and an idle engine allocates too little to trigger a GC.
     gc.collect()
     trim_heap()
 
 
 def _hand_over(sockets: Sockets, settings: EngineSettings) -> None:
-    """Give the sockets to a new pyswarmd, which keeps them for the engine after this one."""
+    """Pass the sockets to a new pyswarmd, which holds them for the next engine."""
     try:
         with sockets[DOOR].accept()[0] as caller:
             engine_sockets.hand_over(caller, sockets, settings)
     except OSError as error:
-        log.debug("who called for the sockets has not taken them", reason=error)
+        log.debug("failed to hand the sockets over to the caller", reason=error)
 
 
 def _given_sockets() -> Sockets:
-    """Return what sd_listen_fds_with_names(3) would. pyswarmd cannot know the pid beforehand, and names none."""
+    """Return what sd_listen_fds_with_names(3) would. pyswarmd cannot know the pid in advance, so LISTEN_PID
+    is unset.
+    """
     count = os.environ.get("LISTEN_FDS", "")
     if not count.isdecimal() or os.environ.get("LISTEN_PID", str(os.getpid())) != str(os.getpid()):
         return {}
@@ -110,7 +112,7 @@ def _given_sockets() -> Sockets:
 
 def main() -> None:
     """Entry point of `pyswarm-engine`."""
-    # Without argparse, for its memory.
+    # argparse is avoided to save memory.
     words = sys.argv[1:]
     if words and (len(words) != 2 or words[0] != "--root"):
         sys.exit("usage: pyswarm-engine [--root ROOT]\nThe Docker Engine API of a node: pyswarmd starts it.")
@@ -123,7 +125,7 @@ def main() -> None:
     _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
     repair_timeouts()
-    gc.freeze()  # a collection that went through all modules would count as work, and call for the next
+    gc.freeze()  # a collection that traversed all modules would count as activity and trigger the next one
     with asyncio.Runner(loop_factory=GrpcSelectorLoop) as runner:
         runner.run(serve(paths, sockets, settings))
 

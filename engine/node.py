@@ -1,6 +1,6 @@
-"""The other daemons of this node, as routes ask them. A channel is opened, and its messages are imported, at first use.
+"""Clients of this node's other daemons, for the routes. Channels and protobuf modules are loaded on first use.
 
-Calls raise SwarmErrors. One that names no timeout has 15 seconds, unless it is a stream.
+Calls raise SwarmErrors. The default timeout is 15 seconds, except for streams.
 """
 
 import asyncio
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from pyswarm.proto.v1.runtime_pb2_grpc import RuntimeAsyncStub
 
 FOR_EVER_SECONDS: Final = 10.0 * 365 * 86400
-"""The timeout of a call that takes as long as a container does."""
+"""The timeout of a call that lasts as long as a container runs."""
 
 WORKERS_CANNOT: Final = (
     "This node is not a swarm manager. Worker nodes can't be used to view or modify cluster state. Please run this "
@@ -36,10 +36,10 @@ WORKERS_CANNOT: Final = (
 _ANSWER_BYTES_MAX: Final = 1 << 20
 
 _LITTLE_AHEAD = (("grpc.http2.bdp_probe", 0), ("grpc.http2.lookahead_bytes", 256 * 1024))
-"""By itself gRPC reads megabytes of each stream ahead of a slow client."""
+"""By default gRPC reads megabytes of each stream ahead of a slow client."""
 
 _OWN_ATTEMPTS = ("grpc.use_local_subchannel_pool", 1)
-"""Else a new channel shares the attempts to connect of one that was just closed, and fails as that one did."""
+"""Otherwise a new channel shares the connection attempts of one that was just closed, and fails as that one did."""
 
 
 class Node:
@@ -49,7 +49,7 @@ class Node:
         self.execs = Execs()
         self._channels: dict[Path, grpc.aio.Channel] = {}
         self._pools: dict[str, ManagerPool] = {}
-        """By the id of this node: one at most, since it has another id in each cluster."""
+        """Keyed by this node's id, which differs in each cluster. Has at most one entry."""
 
     def channel(self, socket: Path) -> grpc.aio.Channel:
         """For stubs that are not named here: `LogsStub(node.channel(node.paths.manager_socket))`."""
@@ -100,8 +100,11 @@ class Node:
         return ControlStub(self.channel(self.paths.manager_socket))
 
     async def try_manager_anew(self) -> None:
-        """Have the next call connect: gRPC fails all at once for up to a second after one has found no manager, and
-        clients ask right after `init` or `unlock` has brought one."""
+        """Make the next call reconnect.
+
+        After a failed connection gRPC fails all calls immediately for up to a second, but clients call right after
+        `init` or `unlock` has started the manager.
+        """
         channel = self._channels.get(self.paths.manager_socket)
         if channel is not None and channel.get_state() is grpc.ChannelConnectivity.TRANSIENT_FAILURE:
             del self._channels[self.paths.manager_socket]
@@ -109,7 +112,7 @@ class Node:
             await channel.close(None)
 
     def record(self) -> NodeRecord | None:
-        """Return what this node is to a cluster now; None outside of one."""
+        """Return this node's current cluster record, or None outside a cluster."""
         return read_node_record(self.paths.node_file)
 
     def must_be_manager(self) -> None:
@@ -124,7 +127,7 @@ class Node:
             raise NotAManager(WORKERS_CANNOT, remedy="")
 
     async def managers(self, record: NodeRecord) -> ManagerPool:
-        """Return the way to the managers that `record` names, which shows this node's certificate."""
+        """Return a connection pool to the managers in `record`, authenticated with this node's certificate."""
         from pyswarm.proto.rpc.tls import channel_credentials
 
         addresses = [manager.addr for manager in record.managers]
@@ -138,7 +141,7 @@ class Node:
         return self._pools[record.node_id]
 
     async def ask_supervisor(self, op: str, *, timeout_seconds: float = 10.0, **arguments: Any) -> dict[str, Any]:
-        """Return pyswarmd's answer (docs/reference/seams.md), or raise the error that it answers with."""
+        """Return pyswarmd's reply (docs/reference/seams.md), or raise the error that it contains."""
         socket = self.paths.supervisor_socket
         try:
             async with asyncio.timeout(timeout_seconds) as limit:
@@ -148,7 +151,7 @@ class Node:
                     while line := await reader.readline():
                         if "ok" in (answer := json.loads(line)):
                             return _granted(answer)
-                        # It tells of its progress, and gives up by itself when there is none.
+                        # A progress message resets the timeout; pyswarmd gives up by itself if it stalls.
                         limit.reschedule(asyncio.get_running_loop().time() + timeout_seconds)
                 finally:
                     writer.close()

@@ -1,4 +1,4 @@
-"""Take connections from listening sockets, and serve each in a task of its own."""
+"""Accept connections on the listening sockets, and serve each in its own task."""
 
 import asyncio
 import socket
@@ -15,16 +15,16 @@ from pyswarm.proto.log import get_logger
 log = get_logger(__name__)
 
 CONNECTIONS_MAX: Final = 4096
-"""Of one socket. More wait in its backlog."""
+"""Per socket. Further connections wait in its backlog."""
 
 _PAUSE_SECONDS: Final = 0.1
 
 Admit = Callable[[asyncio.StreamReader, asyncio.StreamWriter], Awaitable[Wire | None]]
-"""Returns None for a client that has no right to be served."""
+"""Returns None for a client that is not authorized."""
 
 
 async def admit_all(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> Wire:
-    """For the unix socket, where the file's mode has decided."""
+    """For the unix socket, where the file's permissions control access."""
     return Wire(reader, writer)
 
 
@@ -47,7 +47,7 @@ class Server:
                 group.create_task(self._serve(connection, admit)).add_done_callback(lambda _: room.release())
 
     async def until_idle(self, seconds: float) -> None:
-        """Return when there has been no connection for so long."""
+        """Return once there has been no connection for `seconds`."""
         while True:
             self._changed.clear()
             try:
@@ -71,13 +71,13 @@ class Server:
             finally:
                 writer.close()
         except Exception:
-            log.exception("a connection has failed")
+            log.exception("unexpected error while serving a connection")
         finally:
             self._count(-1)
 
 
 async def _accept(listener: socket.socket) -> socket.socket:
-    """The loop's `sock_accept`, cancelled at the wrong moment, loses a client whom the next engine could serve."""
+    """Like `loop.sock_accept`, which can lose a connection when cancelled; the next engine could have served it."""
     loop = asyncio.get_running_loop()
     while True:
         try:
@@ -90,5 +90,5 @@ async def _accept(listener: socket.socket) -> socket.socket:
             finally:
                 loop.remove_reader(listener.fileno())
         except OSError as error:
-            log.warning("a connection cannot be taken", reason=error)
+            log.warning("failed to accept a connection", reason=error)
             await asyncio.sleep(_PAUSE_SECONDS)

@@ -1,4 +1,4 @@
-"""Do something while something else goes on, and fail as a single call would."""
+"""Run background coroutines alongside a main one, raising the first failure without an ExceptionGroup."""
 
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine
@@ -6,9 +6,9 @@ from typing import Any
 
 
 async def beside(main: Awaitable[object], *others: Callable[[], Coroutine[Any, Any, None]]) -> None:
-    """Wait for `main` while the others run; they are cancelled when it ends. One of them may end before it.
+    """Await `main` while the others run, and cancel them when it ends. They may finish earlier.
 
-    The first failure of any ends all, and is raised as itself and not in a group.
+    The first failure cancels everything, and is raised as itself rather than in a group.
     """
     try:
         async with asyncio.TaskGroup() as group:

@@ -79,7 +79,7 @@ def prune_system(settings: Settings, everything: bool, force: bool, volumes: boo
     wanted = parse_filters(filters, COMMON_FILTERS)
     is_manager = is_served(settings.paths.manager_socket)
     if not force:
-        which = "all unused images" if everything else "images without a name"
+        which = "all unused images" if everything else "all dangling images"
         networks = ", the cluster's and this node's unused networks" if is_manager else ", unused networks"
         nameless = ", unused anonymous volumes" if volumes else ""
         click.confirm(

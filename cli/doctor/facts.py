@@ -1,4 +1,4 @@
-"""What was seen, without any judgement, and the form that judgements have (pure). None is "could not be seen"."""
+"""Records for `doctor`: raw observations, and the Finding that a check produces (pure). None means unknown."""
 
 from collections.abc import Mapping
 from enum import Enum, auto
@@ -12,7 +12,7 @@ Level = Literal["ok", "note", "warning", "error"]
 
 
 class Finding(NamedTuple):
-    """`check` is what scripts go by. An error keeps the node from working, a warning may, a note is worth knowing."""
+    """`check` is a stable name for scripts. An error stops the node from working, a warning may, a note informs."""
 
     check: str
     level: Level
@@ -21,7 +21,7 @@ class Finding(NamedTuple):
 
 
 class Trouble(NamedTuple):
-    """In the words of whoever has met it."""
+    """An error message and its remedy, as reported by the component that hit the error."""
 
     message: str
     remedy: str = ""
@@ -36,7 +36,7 @@ class Disk(Struct, frozen=True):
 
 
 class Chain(NamedTuple):
-    """A chain of nftables that drops what none of its rules accepts."""
+    """An nftables chain whose default policy is drop."""
 
     family: str
     table: str
@@ -44,7 +44,7 @@ class Chain(NamedTuple):
 
 
 class Machine(Struct, frozen=True, kw_only=True):
-    """`features` are of the kernel, by their modules' names; `programs` run; `*_ports` are listened on by anybody."""
+    """`features`: kernel features by module name. `programs`: running processes. `*_ports`: ports in use."""
 
     is_root: bool
     hostname: str
@@ -65,19 +65,19 @@ class Machine(Struct, frozen=True, kw_only=True):
 
 class Reply(Enum):
     ANSWERED = auto()
-    """A connection was made; to a datagram, the other machine has said that nobody listens: so it got there."""
+    """A TCP connection was made, or a datagram arrived: the other machine sent ICMP port unreachable."""
     REFUSED = auto()
     BARRED = auto()
-    """There is no route, or a firewall has said no."""
+    """There is no route, or a firewall rejected the packet."""
     SILENT = auto()
     TOO_LONG = auto()
 
 
 class Way(Struct, frozen=True, kw_only=True):
-    """From this machine to one manager, whose API is at `port`. Without an `address` its name is unknown.
+    """Connectivity from this machine to one manager, whose API is at `port`. No `address`: its name did not resolve.
 
-    `full_*` are for packets of `mtu` bytes, and were tried only where small ones pass. `ahead_seconds` is by how much
-    at least this machine's clock is ahead of the manager's, or behind it when negative.
+    `full_*` are results for packets of `mtu` bytes, tried only if small packets pass. `ahead_seconds` is a lower bound
+    on how far this machine's clock is ahead of the manager's (negative: behind).
     """
 
     name: str
@@ -96,7 +96,7 @@ class Way(Struct, frozen=True, kw_only=True):
 
 
 class Standing(Struct, frozen=True, kw_only=True):
-    """What the managers know of this node."""
+    """This node's status as the managers have stored it."""
 
     state: str
     data_path_port: int
@@ -106,8 +106,10 @@ class Standing(Struct, frozen=True, kw_only=True):
 
 
 class Node(Struct, frozen=True, kw_only=True):
-    """`role` is "" outside of a cluster. `daemons` are those that should run, with whether they do; None while pyswarmd
-    does not answer."""
+    """`role` is "" outside a cluster.
+
+    `daemons` maps each expected daemon to whether it is running; it is None if pyswarmd does not respond.
+    """
 
     role: str = ""
     port: int

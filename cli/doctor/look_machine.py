@@ -1,4 +1,4 @@
-"""Read what the machine says of itself: /proc, /sys, a few files, and two programs that only list."""
+"""Gather facts about the machine from /proc, /sys, a few files, and two read-only commands."""
 
 import gzip
 import json
@@ -26,7 +26,7 @@ _OPTIONS = {
     "vxlan": "VXLAN",
     "wireguard": "WIREGUARD",
 }
-"""By module: the option with which a kernel is built to have it."""
+"""The kernel config option of each module."""
 
 _LISTENING, _UNCONNECTED = "0A", "07"
 """States of sockets in /proc/net (include/net/tcp_states.h)."""
@@ -56,7 +56,7 @@ def look_at_machine(paths: NodePaths) -> Machine:
 
 
 def _features(kernel: str) -> dict[str, bool | None]:
-    """No module is loaded to find out."""
+    """Detect kernel features without loading any module."""
     built_in, loadable = (_text(f"/lib/modules/{kernel}/modules.{each}") for each in ("builtin", "dep"))
     options = _text(f"/boot/config-{kernel}")
     with suppress(OSError, EOFError):
@@ -69,7 +69,7 @@ def _features(kernel: str) -> dict[str, bool | None]:
             or f"\nCONFIG_{option}=y" in options
         ):
             return True
-        # In a container, modules are on a disk that is out of sight.
+        # In a container, the host's module directory is not visible.
         is_known = built_in or (options and f"\nCONFIG_{option}=m" not in options)
         return False if is_known else None
 
@@ -77,7 +77,7 @@ def _features(kernel: str) -> dict[str, bool | None]:
 
 
 def _controllers(mounts: list[list[str]]) -> frozenset[str]:
-    """A mount that another one covers does not count."""
+    """Return the available cgroup controllers, ignoring mounts that are hidden by another mount."""
     found: set[str] = set()
     for _, point, kind, options, *_ in mounts:
         if kind == "cgroup2":
@@ -88,8 +88,10 @@ def _controllers(mounts: list[list[str]]) -> frozenset[str]:
 
 
 def _disks(paths: NodePaths, mounts: list[list[str]]) -> tuple[Disk, ...]:
-    """Return that of the node's state, and those of its logs and sockets if they are others. None need be made yet."""
-    # Of two mounts at one point the later one is seen.
+    """Return the disk of the node's state, and those of its logs and sockets if different. The folders may
+    not exist.
+    """
+    # Of two mounts at the same point, the later one is visible.
     kinds = {Path(point.replace("\\040", " ")): kind for _, point, kind, *_ in mounts}
     disks: dict[int, Disk] = {}
     for folder in (paths.state, paths.logs, paths.run):
@@ -98,7 +100,7 @@ def _disks(paths: NodePaths, mounts: list[list[str]]) -> tuple[Disk, ...]:
         disk = Disk(
             str(folder),
             next((kinds[each] for each in (there, *there.parents) if each in kinds), ""),
-            # The blocks that are reserved for root count: the daemons are root's.
+            # Count the blocks reserved for root, since the daemons run as root.
             free_bytes=room.f_bfree * room.f_frsize,
             free_inodes=room.f_ffree if room.f_files else None,
             is_read_only=bool(room.f_flag & os.ST_RDONLY),
@@ -108,10 +110,10 @@ def _disks(paths: NodePaths, mounts: list[list[str]]) -> tuple[Disk, ...]:
 
 
 def _programs() -> frozenset[str]:
-    """Return the names of the processes that share this machine's network: what runs in containers is no neighbour."""
+    """Return the names of the processes in this machine's network namespace, which excludes those in containers."""
     own, names = os.readlink("/proc/self/ns/net"), set()
     for process in Path("/proc").glob("[0-9]*"):
-        # It has ended, or is another user's: then its name is all there is to go by.
+        # If the process has exited or belongs to another user, its namespace is unreadable: go by its name alone.
         with suppress(OSError):
             if os.readlink(process / "ns/net") != own:
                 continue
@@ -154,7 +156,7 @@ def _starts_at_boot(paths: NodePaths) -> bool | None:
 
 
 def _text(path: str | Path) -> str:
-    """Return "" for a file that is not there, or not for this user."""
+    """Return "" for a file that is missing or unreadable."""
     try:
         return Path(path).read_text(errors="replace")
     except OSError:

@@ -1,4 +1,4 @@
-"""Gather all facts: ask this node's pyswarmd if it runs, and the managers that the user or the node's record names."""
+"""Gather all facts: query this node's pyswarmd if it runs, and probe the given managers or the node's own."""
 
 import asyncio
 import os
@@ -27,7 +27,7 @@ from pyswarm.proto.v1 import dispatcher_pb2, dispatcher_pb2_grpc
 
 async def gather_facts(settings: Settings, remotes: Sequence[str], *, data_path_port: int | None) -> Facts:
     """`remotes` are HOST:PORT; without any, a node's own managers are tried."""
-    # First: the probes' own sockets are no neighbour's.
+    # This comes first, so that the probes' own sockets are not reported as ports in use.
     machine = look_at_machine(settings.paths)
     record, node = await _node(settings)
     if machine.is_root:
@@ -66,7 +66,7 @@ async def _node(settings: Settings) -> tuple[NodeRecord | None, Node]:
     answers = await asyncio.gather(*(_standing(settings.paths, manager.addr) for manager in record.managers))
     standing = next((each for each in answers if isinstance(each, Standing)), None)
     refusals = [each for each in answers if isinstance(each, Trouble)] if standing is None else []
-    # What the worker has told pyswarmd is the same as a rule.
+    # What the worker has reported to pyswarmd is usually the same error.
     return record, replace(node, standing=standing, troubles=node.troubles or tuple(refusals[:1]))
 
 
@@ -95,7 +95,7 @@ async def _with_daemons(settings: Settings, node: Node) -> Node:
 
 
 async def _standing(paths: NodePaths, manager: str) -> Standing | Trouble | None:
-    """Return None when the manager is not reached, which its way shows, or is too old to be asked."""
+    """Return None if the manager is unreachable (its probe reports that) or too old to support the call."""
     try:
         credentials = channel_credentials(paths.certificates)
     except FailedPrecondition as error:

@@ -1,6 +1,6 @@
-"""Try the way to one manager: its name, its TCP ports, the data path's UDP ports, full packets, its clock.
+"""Probe connectivity to one manager: DNS, its TCP ports, the data path's UDP ports, the path MTU and clock skew.
 
-Nothing is sent to any other address, and nothing secret: the manager is not authenticated.
+Nothing is sent to any other address, and nothing secret is sent, because the manager is not authenticated.
 """
 
 import asyncio
@@ -25,19 +25,19 @@ from pyswarm.proto.rpc.tls import pinned_root_credentials
 from pyswarm.proto.v1 import ca_pb2, ca_pb2_grpc
 
 ANSWER_SECONDS = 3.5
-"""TCP has asked three times by then, and a machine that says "no route" takes three seconds to find that out."""
+"""By then TCP has sent three SYNs, and a "no route" error, which takes three seconds, has arrived."""
 LOOKUP_SECONDS = 6.0
-"""A resolver asks its second server after five."""
+"""A resolver tries its second server after five seconds."""
 
 DATAGRAMS = 3
 DATAGRAM_SECONDS = 1.1
-"""Linux says "port unreachable" six times in a row, and then once a second (icmp(7), `icmp_ratelimit`)."""
+"""Linux sends "port unreachable" six times in a row, and then once a second (icmp(7), `icmp_ratelimit`)."""
 
 _MTU_MAX = 9216
 _MTU_DISCOVER = {socket.AF_INET: (socket.IPPROTO_IP, 10), socket.AF_INET6: (socket.IPPROTO_IPV6, 23)}
 _MTU = {socket.AF_INET: (socket.IPPROTO_IP, 14), socket.AF_INET6: (socket.IPPROTO_IPV6, 24)}
 _NEVER_FRAGMENT = 2
-"""Of linux/in.h and linux/in6.h; Python does not have them all."""
+"""From linux/in.h and linux/in6.h; Python does not define all of them."""
 
 
 async def look_at_way(remote: str, *, data_path_port: int, with_raft: bool) -> Way:
@@ -65,7 +65,7 @@ async def look_at_way(remote: str, *, data_path_port: int, with_raft: bool) -> W
 
 
 async def _address_of(name: str) -> str:
-    """Managers listen on IPv4 unless they are told otherwise."""
+    """Prefer IPv4: managers listen on it by default."""
     with suppress(ValueError):
         return str(ip_address(name))
     found: Future[str] = Future()
@@ -78,7 +78,7 @@ async def _address_of(name: str) -> str:
         except (OSError, UnicodeError):
             found.set_result("")
 
-    # Not one of asyncio's threads: the command's end would wait for a resolver that does not answer.
+    # Not an asyncio executor thread: the command could not exit while the resolver hangs.
     threading.Thread(target=look_up, daemon=True).start()
     try:
         return await asyncio.wait_for(asyncio.wrap_future(found), LOOKUP_SECONDS)
@@ -117,7 +117,7 @@ async def _small_and_full(address: str, port: int, mtu: int) -> tuple[Reply, Rep
 
 
 async def _datagram(address: str, port: int, packet_bytes: int) -> Reply:
-    """Send zeros, which neither VXLAN nor WireGuard takes for a packet of theirs, and hear what ICMP says."""
+    """Send zeros, which are not a valid VXLAN or WireGuard packet, and wait for an ICMP error."""
     loop = asyncio.get_running_loop()
     zeros = bytes(max(1, packet_bytes - (48 if ":" in address else 28)))
     try:
@@ -139,7 +139,7 @@ async def _datagram(address: str, port: int, packet_bytes: int) -> Reply:
 
 
 async def _greet(way: Way, mtu: int) -> Way:
-    """Return the way with what handshakes at the port for joining machines show."""
+    """Add the results of TLS handshakes on the join port."""
     shown = await _certificate(way, padding_bytes=0)
     if shown is None:
         return replace(way, speaks_tls=False)
@@ -156,7 +156,7 @@ async def _greet(way: Way, mtu: int) -> Way:
 
 
 async def _certificate(way: Way, *, padding_bytes: int) -> bytes | None:
-    """Names of protocols that nobody speaks fill the greeting up to a whole segment."""
+    """Return the manager's certificate. Dummy ALPN names pad the ClientHello to a full segment."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.minimum_version = ssl.TLSVersion.TLSv1_3
     context.check_hostname = False
@@ -175,7 +175,7 @@ async def _certificate(way: Way, *, padding_bytes: int) -> bytes | None:
 
 
 async def _ahead_seconds(way: Way, shown: bytes) -> float | None:
-    """The manager read its clock at some time during the call: only what lies outside of that is a difference."""
+    """The manager read its clock at some point during the call, so only a time outside the call counts as skew."""
     host = f"[{way.address}]" if ":" in way.address else way.address
     anchor = pinned_root_credentials(ssl.DER_cert_to_PEM_cert(shown).encode())
     try:

@@ -1,4 +1,4 @@
-"""Judge this node and its ways to the managers (pure)."""
+"""Turn facts about this node and its connectivity to the managers into findings (pure)."""
 
 from collections.abc import Iterable, Iterator
 from ipaddress import ip_address
@@ -7,7 +7,7 @@ from pyswarm.cli.doctor.facts import Facts, Finding, Level, Node, Reply, Way
 from pyswarm.proto.model.conditions import NodeCondition
 
 SKEW_SECONDS = 2.0
-"""From here on logs and events of two nodes are in a wrong order that people notice."""
+"""From this skew on, users notice that the logs and events of two nodes are out of order."""
 SLOW_LOOKUP_SECONDS = 1.0
 
 _SET_CLOCK = "Have chrony or systemd-timesyncd keep the clocks of both machines right."
@@ -65,7 +65,7 @@ def _address(facts: Facts) -> Iterator[Finding]:
 
 
 def way_findings(facts: Facts) -> Iterator[Finding]:
-    # A worker does with any one manager; a manager needs each of the others.
+    # A worker needs only one reachable manager; a manager needs all the others.
     has_one = facts.node.role != "manager" and any(_is_open(way) for way in facts.ways)
     if not facts.ways and not facts.node.role:
         yield Finding("tcp", "note", "no way to a manager was tried", "Name one: `pyswarm doctor HOST`")
@@ -77,7 +77,7 @@ def way_findings(facts: Facts) -> Iterator[Finding]:
             continue
         yield from _lookup(way)
         yield from _tcp(way, lost, facts)
-        # Of a machine that is not there, nothing else is news.
+        # If the machine is unreachable, the other checks add nothing.
         if not {Reply.ANSWERED, Reply.REFUSED}.isdisjoint(way.tcp.values()):
             yield from _layers(way, facts.layers_port)
             yield from _udp(way, is_node=bool(facts.node.role))
@@ -122,7 +122,7 @@ def _tcp(way: Way, lost: Level, facts: Facts) -> Iterator[Finding]:
 
 
 def _layers(way: Way, port: int) -> Iterator[Finding]:
-    """A refusal is fine: a node listens only while it has a service's image."""
+    """A refused connection is fine: a node listens on this port only while it has a service's image."""
     if way.layers in (Reply.SILENT, Reply.BARRED):
         message = f"tcp {port} of {way.name} cannot be reached: images cannot come from that node"
         yield Finding("tcp", "warning", message, f"Open tcp {port} between all nodes, in firewalls and in the cloud.")
@@ -136,7 +136,7 @@ def _udp(way: Way, *, is_node: bool) -> Iterator[Finding]:
         elif reply is not Reply.SILENT:
             yield Finding("udp", "error", f"{what}: barred by a firewall", remedy)
         else:
-            # A tunnel says nothing to whoever is not its peer, and neither does a firewall.
+            # A tunnel does not answer anyone but its peers, so it looks the same as a firewall.
             message = f"{what}: no answer, which means a firewall, or that its networks use the port"
             later = "Nodes that share a network probe each other, and this command shows what they find."
             yield Finding("udp", "note" if is_node else "warning", message, f"{remedy} {later}")

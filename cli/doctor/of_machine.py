@@ -1,4 +1,4 @@
-"""Judge the machine itself: kernel, cgroups, disks, names, and what else runs on it (pure)."""
+"""Turn facts about the machine into findings: kernel, cgroups, disks, DNS, and other software on it (pure)."""
 
 from collections.abc import Iterator
 from itertools import takewhile
@@ -8,7 +8,7 @@ from pyswarm.proto.errors import MAKE_ROOM
 
 MIB = 1024**2
 FULL_BYTES = 20 * MIB
-"""A manager sets 16 MiB aside whenever it starts."""
+"""A manager reserves 16 MiB whenever it starts."""
 SCARCE_BYTES = 1024 * MIB
 SCARCE_INODES = 10_000
 
@@ -23,13 +23,13 @@ FEATURES: dict[str, tuple[Level, str]] = {
     "vxlan": ("warning", "this node cannot be on overlay networks"),
     "wireguard": ("warning", "this node cannot be on encrypted networks"),
 }
-"""How bad it is to lack each, and why."""
+"""The severity and the consequence of each missing feature."""
 
 _PACKAGES = {"libnftables.so.1": "libnftables1", "libseccomp.so.2": "libseccomp2"}
 _NO_UPPER_LAYER = ("overlay", "nfs", "nfs4", "cifs", "smb3", "vfat", "9p")
 """Overlayfs cannot write a container's changes to these."""
 _TIME_KEEPERS = frozenset({"chronyd", "systemd-timesyn", "ntpd", "ntpd-rs", "ntp-daemon", "openntpd", "phc2sys"})
-"""As the kernel calls processes: by 15 characters at most."""
+"""Process names as the kernel reports them: at most 15 characters."""
 
 
 def machine_findings(facts: Facts) -> Iterator[Finding]:
@@ -60,7 +60,7 @@ def _kernel(machine: Machine) -> Iterator[Finding]:
             remedy = "Install the modules of the kernel that runs, or boot the distribution's own kernel."
             yield Finding("kernel", level, f"the kernel has no {name}: {consequence}", remedy)
     if unknown := [name for name in FEATURES if machine.features.get(name) is None]:
-        message = f"Linux {machine.kernel} does not tell whether it has {', '.join(unknown)}"
+        message = f"cannot determine whether Linux {machine.kernel} has {', '.join(unknown)}"
         yield Finding("kernel", "note", message, "A node tries them when it joins: run this again then.")
     digits = ["".join(takewhile(str.isdecimal, part)) for part in machine.kernel.split(".")[:2]]
     if all(digits) and tuple(map(int, digits)) < MESH_KERNEL:
@@ -90,7 +90,7 @@ def _disk(disk: Disk, machine: Machine) -> Iterator[Finding]:
     left = f"{disk.free_bytes // MIB} MiB are left at {disk.path}"
     holds_images = disk is machine.disks[0]
     if disk.is_read_only:
-        remedy = "`dmesg` tells whether it has failed; else mount it for writing."
+        remedy = "Check `dmesg` for a disk failure; otherwise remount it read-write."
         yield Finding("disk", "error", f"the disk of {disk.path} is read-only", remedy)
     elif disk.free_inodes == 0:
         yield Finding("disk", "error", f"no inodes are left at {disk.path}", MAKE_ROOM)
@@ -112,7 +112,7 @@ def _names(machine: Machine) -> Iterator[Finding]:
         message = "/etc/resolv.conf names no name server: registries, and containers' names outside, are not found"
         yield Finding("names", "warning", message, "Add a line `nameserver ADDRESS`, or have DHCP do so.")
     if machine.hostname.partition(".")[0] in ("", "localhost", "(none)"):
-        message = f'this machine is called "{machine.hostname}": people could not tell it from other nodes'
+        message = f'this machine is called "{machine.hostname}", which does not distinguish it from other nodes'
         yield Finding("names", "warning", message, "`hostnamectl set-hostname NAME`")
 
 

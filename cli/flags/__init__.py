@@ -1,1 +1,1 @@
-"""What flags mean: click types, and flags → specs (pure)."""
+"""Flag definitions and parsing: Click types, and conversion of flags to specs (pure)."""

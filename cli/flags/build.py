@@ -1,4 +1,4 @@
-"""The values of the options of `pyswarm build`, and the files and variables that they name."""
+"""Parse the option values of `pyswarm build`, and read the files and variables that they name."""
 
 import os
 import sys
@@ -99,7 +99,7 @@ def _output(text: str) -> Output:
     if kind == "local" and destination in ("", "-"):
         raise InvalidArgument("--output type=local needs a directory", remedy="Add dest=DIRECTORY.")
     if destination == "-" and sys.stdout.isatty():
-        raise InvalidArgument("an archive is nothing for a terminal", remedy="Add dest=FILE, or redirect it.")
+        raise InvalidArgument("refusing to write an archive to a terminal", remedy="Add dest=FILE, or redirect it.")
     names = tuple(filter(None, given.get("name", "").split(",")))
     return Output(kind, destination, names, given.get("push", "false").lower() in ("true", "1"))
 
@@ -113,7 +113,7 @@ def is_archive(beginning: bytes) -> bool:
 
 
 def directory_of(context: str, dockerfile: Path | None = None) -> Directory:
-    """An ignore file beside the Dockerfile wins. Raises NotFound, OSError."""
+    """An ignore file next to the Dockerfile takes precedence. Raises NotFound, OSError."""
     path = Path(context).resolve()
     if not path.is_dir():
         raise NotFound(
@@ -126,7 +126,7 @@ def directory_of(context: str, dockerfile: Path | None = None) -> Directory:
 
 
 def dockerfile_of(context: str, named: str) -> tuple[Path, bytes]:
-    """Return a Dockerfile of this machine. Raises NotFound, OSError."""
+    """Return the path and content of a local Dockerfile. Raises NotFound, OSError."""
     paths = [Path(named)] if named else [Path(context, name) for name in ("Dockerfile", "dockerfile", "Containerfile")]
     for path in filter(Path.exists, paths):
         with path.open("rb") as file:

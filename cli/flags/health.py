@@ -1,4 +1,4 @@
-"""The options about health: how a task is probed, and how it ends. Their names, and what they make of a spec."""
+"""Service options for health checks, readiness checks and graceful stop, and how they change a spec."""
 
 from collections.abc import Callable, Mapping
 from typing import Any
@@ -16,31 +16,41 @@ Decorator = Callable[[Callable[..., Any]], Callable[..., Any]]
 
 def _timing(prefix: str, what: str) -> tuple[Decorator, ...]:
     return (
-        click.option(f"--{prefix}-interval", type=DURATION, help=f"Time between {what}s (30s)"),
-        click.option(f"--{prefix}-timeout", type=DURATION, help=f"Longest time a {what} may take (30s)"),
-        click.option(f"--{prefix}-retries", type=COUNT, help="Failures in a row that count as one (3)"),
+        click.option(f"--{prefix}-interval", type=DURATION, help=f"Time between {what}s (default 30s)"),
+        click.option(
+            f"--{prefix}-timeout", type=DURATION, help=f"Maximum time to allow one {what} to run (default 30s)"
+        ),
+        click.option(
+            f"--{prefix}-retries", type=COUNT, help="Consecutive failures needed to fail the check (default 3)"
+        ),
     )
 
 
 HEALTH_OPTIONS: tuple[Decorator, ...] = (
-    click.option("--health-cmd", help="Command that tells whether the container is healthy"),
-    click.option("--health-http", metavar="PORT/PATH", help="Page that tells whether the container is healthy"),
-    click.option("--health-tcp", metavar="PORT", help="Port that is open while the container is healthy"),
+    click.option("--health-cmd", help="Command to run to check health"),
+    click.option("--health-http", metavar="PORT/PATH", help="HTTP endpoint to request to check health"),
+    click.option("--health-tcp", metavar="PORT", help="TCP port to connect to to check health"),
     *_timing("health", "health check"),
-    click.option("--health-start-period", type=DURATION, help="Time to start in which failures do not count (0s)"),
-    click.option("--health-start-interval", type=DURATION, help="Time between checks while it starts (5s)"),
-    click.option("--no-healthcheck", is_flag=True, help="Ignore the HEALTHCHECK of the image"),
-    click.option("--ready-cmd", help="Command that tells whether the container may get connections"),
-    click.option("--ready-http", metavar="PORT/PATH", help="Page that tells whether it may get connections"),
-    click.option("--ready-tcp", metavar="PORT", help="Port that is open while it may get connections"),
+    click.option(
+        "--health-start-period", type=DURATION, help="Start period in which failures do not count (default 0s)"
+    ),
+    click.option(
+        "--health-start-interval", type=DURATION, help="Time between checks during the start period (default 5s)"
+    ),
+    click.option("--no-healthcheck", is_flag=True, help="Disable any container-specified HEALTHCHECK"),
+    click.option("--ready-cmd", help="Command to run to check readiness for connections"),
+    click.option("--ready-http", metavar="PORT/PATH", help="HTTP endpoint to request to check readiness"),
+    click.option("--ready-tcp", metavar="PORT", help="TCP port that must be open for the readiness check to pass"),
     *_timing("ready", "readiness check"),
     click.option("--pre-stop-cmd", help="Command to execute in the container before it is stopped"),
-    click.option("--drain-delay", type=DURATION, help="Time from the last new connection to the stop signal (0s)"),
+    click.option(
+        "--drain-delay", type=DURATION, help="Time from the last new connection to the stop signal (default 0s)"
+    ),
 )
 
 
 def with_health(container: ContainerSpec, flags: Mapping[str, Any]) -> ContainerSpec:
-    """Return the container with what the flags say about health. Raises InvalidArgument."""
+    """Apply the health flags to a container spec. Raises InvalidArgument."""
     hook, delay = flags.get("pre_stop_cmd"), flags.get("drain_delay")
     return replace(
         container,
@@ -67,12 +77,12 @@ def _check(config: HealthConfig, flags: Mapping[str, Any], prefix: str) -> Healt
         return HealthConfig(test=("NONE",))
     if given and config.test == ("NONE",):
         config = HealthConfig()
-    # No test any more: its settings go with it.
+    # Removing the test also removes its settings.
     return HealthConfig() if given.get("test") == () and len(given) == 1 else replace(config, **given)
 
 
 def _test(flags: Mapping[str, Any], prefix: str) -> tuple[str, ...] | None:
-    """Return the test that the flags name; () for an empty command, which takes the check out."""
+    """Return the test that the flags specify; () for an empty command, which removes the check."""
     kinds = {"cmd": "CMD-SHELL", "http": "HTTP", "tcp": "TCP"}
     texts = ((kind, flags.get(f"{prefix}_{flag}")) for flag, kind in kinds.items())
     given = [(kind, text) for kind, text in texts if text is not None]

@@ -1,4 +1,4 @@
-"""The options about where the output of tasks goes: `--log-driver` and `--log-opt`, as Docker's."""
+"""Docker's `--log-driver` and `--log-opt` options for services."""
 
 from collections.abc import Mapping
 from typing import Any

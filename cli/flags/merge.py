@@ -1,4 +1,4 @@
-"""Change a list of a spec as `-add` and `-rm` flags say (pure)."""
+"""Apply `-add` and `-rm` flags to a list in a spec (pure)."""
 
 from collections.abc import Callable, Hashable, Iterable, Sequence
 from typing import TypeVar
@@ -9,9 +9,9 @@ T = TypeVar("T")
 def merged(
     values: Iterable[T], added: Iterable[T], removed: Iterable[Hashable], identity: Callable[[T], Hashable]
 ) -> tuple[T, ...]:
-    """Return the values without the removed ones, the replaced ones by what replaces them, then what is new.
+    """Return the values with removals and replacements applied, followed by the new values.
 
-    What is replaced keeps its place: to add what is there already changes nothing, and so restarts no task.
+    A replaced value keeps its position, so adding a value that is already present changes nothing and restarts no task.
     """
     new, gone = list(added), set(removed)
     fresh = {identity(value): value for value in new}
@@ -31,7 +31,7 @@ def merged(
 def merged_versions(
     values: Sequence[T], added: Sequence[T], removed: Iterable[str], name_of: Callable[[T], str]
 ) -> tuple[T, ...]:
-    """As `merged`, for secrets and configs: `key` also means the version of it that is there, such as `key.2`."""
+    """Like `merged`, for secrets and configs: `key` also matches its current version, such as `key.2`."""
     held = {name_of(value) for value in values}
     named = {*removed, *(name_of(value) for value in added)}
     versions = {name for name in held if (base := version_of(name)) in named and base not in held}
@@ -39,6 +39,6 @@ def merged_versions(
 
 
 def version_of(name: str) -> str:
-    """Return `key` for `key.2`, "" for what is no version."""
+    """Return `key` for `key.2`, or "" if the name has no version suffix."""
     base, _, number = name.rpartition(".")
     return base if number.isascii() and number.isdecimal() else ""

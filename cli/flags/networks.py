@@ -1,6 +1,6 @@
-"""Flags about networks → the model: those of `network create`, and `--network` of services (pure).
+"""Convert network flags to the model: those of `network create`, and `--network` of services (pure).
 
-Whether the managers take a network is said by proto/codec/validate_network.py.
+Validation is in proto/codec/validate_network.py.
 """
 
 import csv
@@ -152,14 +152,14 @@ def name_among(networks: Sequence[NetworkReference], wanted: str) -> str:
 
 
 def is_short_id(wanted: str, network_id: str) -> bool:
-    """Less of an id than lists show is taken for a name: a new network's must not turn out to mean another."""
+    """A prefix shorter than a short id counts as a name, so that a new network's name cannot match another's id."""
     return len(wanted) >= _SHORT_ID and network_id.startswith(wanted)
 
 
 def with_networks(networks: Sequence[NetworkReference], flags: Flags) -> tuple[NetworkReference, ...]:
-    """Return the networks with what the flags of create (`network`) or update (`network_add`, `network_rm`) say.
+    """Apply the flags of create (`network`) or update (`network_add`, `network_rm`) to a service's networks.
 
-    To add a network that is there changes its aliases and options.
+    Adding a network that is already present changes its aliases and options.
     """
     ids = {use.network_name: use.network_id for use in networks}
     added: dict[str, NetworkReference] = {}

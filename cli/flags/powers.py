@@ -1,6 +1,6 @@
-"""The options about what a service's containers may have beyond the usual: privileges, devices, GPUs, tuning.
+"""Service options for privileges, devices, GPUs and cgroup tuning.
 
-They are named as those of `docker run`. Whether a node allows it is the scheduler's and the agent's to say.
+They have the same names as in `docker run`. The scheduler and the agent check whether a node allows them.
 """
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -25,35 +25,43 @@ Flags = Mapping[str, Any]
 
 _OWN = Parsed("mode", lambda text: "" if text == "private" else text)
 _CONFINEMENT: dict[str, tuple[str, Any, str]] = {
-    "shm-size": ("shm_size_bytes", BYTES, "Size of /dev/shm (64MiB)"),
-    "pid": ("pid_namespace", _OWN, "host: see the node's processes (private)"),
-    "ipc": ("ipc_namespace", _OWN, "host: share the node's IPC namespace and /dev/shm; none: no /dev/shm (private)"),
-    "uts": ("uts_namespace", _OWN, "host: share the node's host name (private)"),
-    "cgroupns": ("cgroup_namespace", _OWN, "host: see the node's cgroups (private)"),
+    "shm-size": ("shm_size_bytes", BYTES, "Size of /dev/shm (default 64MiB)"),
+    "pid": ("pid_namespace", _OWN, "PID namespace; host shares the node's (default private)"),
+    "ipc": (
+        "ipc_namespace",
+        _OWN,
+        "IPC mode; host shares the node's namespace and /dev/shm, none has no /dev/shm (default private)",
+    ),
+    "uts": ("uts_namespace", _OWN, "UTS namespace; host shares the node's hostname (default private)"),
+    "cgroupns": ("cgroup_namespace", _OWN, "Cgroup namespace; host shares the node's (default private)"),
 }
 _TUNING: dict[str, tuple[str, Any, str]] = {
-    "cpu-shares": ("cpu_shares", COUNT, "Weight among those that want a CPU (1024)"),
-    "cpu-quota": ("cpu_quota_us", COUNT, "Microseconds of CPU time in each period (0: no limit)"),
-    "cpu-period": ("cpu_period_us", COUNT, "Length of that period in microseconds (100000)"),
-    "cpu-rt-runtime": ("cpu_realtime_runtime_us", COUNT, "Microseconds of real-time scheduling in each period"),
-    "cpu-rt-period": ("cpu_realtime_period_us", COUNT, "Length of that period in microseconds"),
-    "cpuset-cpus": ("cpuset_cpus", str, "CPUs to run on, as 0-3,7"),
-    "cpuset-mems": ("cpuset_mems", str, "Memory nodes to use, as 0-1"),
-    "memory-reservation": ("memory_reservation_bytes", BYTES, "Memory that the kernel takes from a container last"),
-    "memory-swappiness": ("swappiness", Parsed("number", lambda t: "" if t == "-1" else t), "0 to 100, on cgroup v1"),
-    "blkio-weight": ("blkio_weight", COUNT, "Weight among those that want a disk, 10 to 1000"),
-    "cgroup-parent": ("cgroup_parent", str, "The cgroup above the containers' own"),
+    "cpu-shares": ("cpu_shares", COUNT, "CPU shares (relative weight; default 1024)"),
+    "cpu-quota": ("cpu_quota_us", COUNT, "Limit the CPU CFS quota, in microseconds per period (0: no limit)"),
+    "cpu-period": ("cpu_period_us", COUNT, "CPU CFS period in microseconds (default 100000)"),
+    "cpu-rt-runtime": ("cpu_realtime_runtime_us", COUNT, "Limit the CPU real-time runtime, in microseconds per period"),
+    "cpu-rt-period": ("cpu_realtime_period_us", COUNT, "CPU real-time period in microseconds"),
+    "cpuset-cpus": ("cpuset_cpus", str, "CPUs in which to allow execution (0-3,7)"),
+    "cpuset-mems": ("cpuset_mems", str, "Memory nodes in which to allow execution (0-1)"),
+    "memory-reservation": ("memory_reservation_bytes", BYTES, "Memory soft limit"),
+    "memory-swappiness": (
+        "swappiness",
+        Parsed("number", lambda t: "" if t == "-1" else t),
+        "Tune memory swappiness (0 to 100; cgroup v1 only)",
+    ),
+    "blkio-weight": ("blkio_weight", COUNT, "Block IO relative weight, between 10 and 1000"),
+    "cgroup-parent": ("cgroup_parent", str, "Parent cgroup for the containers"),
 }
 _RATES = {
-    "blkio-weight-device": ("weight", "Weight on one disk"),
-    "device-read-bps": ("read_bytes", "Bytes read from a disk in a second"),
-    "device-write-bps": ("written_bytes", "Bytes written to a disk in a second"),
-    "device-read-iops": ("reads", "Reads from a disk in a second"),
-    "device-write-iops": ("writes", "Writes to a disk in a second"),
+    "blkio-weight-device": ("weight", "Block IO relative weight for one device"),
+    "device-read-bps": ("read_bytes", "Limit read rate from a device, in bytes per second"),
+    "device-write-bps": ("written_bytes", "Limit write rate to a device, in bytes per second"),
+    "device-read-iops": ("reads", "Limit read rate from a device, in IO per second"),
+    "device-write-iops": ("writes", "Limit write rate to a device, in IO per second"),
 }
 _LISTS = (
-    ("device", "PATH[:PATH][:rwm]|CDI-NAME", "device of the node", "PATH|CDI-NAME"),
-    ("device-cgroup-rule", "'c 42:* rmw'", "rule for devices", "RULE"),
+    ("device", "PATH[:PATH][:rwm]|CDI-NAME", "host device", "PATH|CDI-NAME"),
+    ("device-cgroup-rule", "'c 42:* rmw'", "device cgroup rule", "RULE"),
 )
 
 
@@ -62,22 +70,28 @@ def _many(name: str, metavar: str, text: str) -> Decorator:
 
 
 SHARED_POWERS: tuple[Decorator, ...] = (
-    click.option("--privileged/--no-privileged", default=None, help="Give containers all that root of the node may"),
-    click.option("--gpus", metavar="NUMBER|all|device=ID", help="GPUs for each task; a number of them are its own"),
+    click.option("--privileged/--no-privileged", default=None, help="Give extended privileges to the containers"),
+    click.option(
+        "--gpus",
+        metavar="NUMBER|all|device=ID",
+        help="GPU devices to add to each task; a number reserves that many for it alone",
+    ),
     click.option("--domainname", help="Container domain name"),
     *(click.option(f"--{name}", type=kind, help=text) for name, (_, kind, text) in (_CONFINEMENT | _TUNING).items()),
-    click.option("--oom-kill-disable/--no-oom-kill-disable", default=None, help="Wait for memory, on cgroup v1"),
+    click.option(
+        "--oom-kill-disable/--no-oom-kill-disable", default=None, help="Disable the OOM killer (cgroup v1 only)"
+    ),
     *(_many(name, "PATH:NUMBER", f"{text} (0: no limit)") for name, (_, text) in _RATES.items()),
 )
 CREATE_POWERS: tuple[Decorator, ...] = tuple(_many(name, form, f"Add a {what}") for name, form, what, _ in _LISTS)
 UPDATE_POWERS: tuple[Decorator, ...] = (
-    *(_many(f"{name}-add", form, f"Add or change a {what}") for name, form, what, _ in _LISTS),
+    *(_many(f"{name}-add", form, f"Add or update a {what}") for name, form, what, _ in _LISTS),
     *(_many(f"{name}-rm", key, f"Remove a {what}") for name, _, what, key in _LISTS),
 )
 
 
 def with_profiles_read(options: Sequence[str], read_text: Callable[[str], str]) -> tuple[str, ...]:
-    """Return security options with each seccomp profile in the place of its file's name. Raises what reading does."""
+    """Return security options with each seccomp profile's content in place of its file name. Read errors propagate."""
     named = ((option, parse_security_options([option]).seccomp or "") for option in options)
     return tuple(
         f"seccomp={read_text(file).strip() or '{}'}" if names_a_file(file) else option for option, file in named
@@ -85,7 +99,7 @@ def with_profiles_read(options: Sequence[str], read_text: Callable[[str], str]) 
 
 
 def with_powers(task: TaskSpec, flags: Flags) -> TaskSpec:
-    """Return the task with what the flags of create or update say. Raises InvalidArgument."""
+    """Apply the flags of create or update to a task spec. Raises InvalidArgument."""
     container = task.container_spec
     options = parse_security_options(flags.get("security_opt", ()))
     if options.labels:

@@ -1,7 +1,7 @@
-"""What the `-rm` flags of `service update` mean, in the spec's own words (pure).
+"""Resolve the values of the `-rm` flags of `service update` to the entries in the spec (pure).
 
-A constraint may be typed with other blanks, a mount with a slash at its end, a secret by its id. What is not there is
-refused by name: whoever removes something wants it gone, and a typing error would leave it.
+A constraint may be typed with different whitespace, a mount with a trailing slash, a secret by its id. A value that
+matches nothing is an error, because otherwise a typo would silently leave the entry in place.
 """
 
 import posixpath
@@ -23,7 +23,7 @@ Spelling = Callable[[str], Hashable]
 
 
 def with_found_removals(flags: Mapping[str, Any], spec: ServiceSpec) -> dict[str, Any]:
-    """Return the flags with what they remove called as in `spec`. Raises NotFound for all that is not there."""
+    """Return the flags with each removed value spelled as in `spec`. Raises NotFound, listing all that are missing."""
     found = dict(flags)
     missing: list[str] = []
     there: list[str] = []
@@ -41,7 +41,7 @@ def with_found_removals(flags: Mapping[str, Any], spec: ServiceSpec) -> dict[str
 
 
 def _removables(spec: ServiceSpec) -> Mapping[str, tuple[Sequence[str], Spelling]]:
-    """Return by flag what can be removed, and when two spellings mean the same."""
+    """Return, by flag, the removable entries and a function that normalizes their spelling."""
     template, container = spec.task_template, spec.task_template.container_spec
     placement = template.placement
     return {
@@ -92,7 +92,7 @@ def _read_by(parse: Callable[[str], Hashable]) -> Spelling:
 
 
 def _payloads(uses: Sequence[tuple[str, str]]) -> tuple[Sequence[str], Spelling]:
-    """`uses` are (id, name). A secret goes by its name, by that of which it is a version, or by its id."""
+    """`uses` are (id, name). A secret matches by its name, its name without the version suffix, or its id."""
     names = [name for _, name in uses]
     others = {other: name for id, name in uses for other in (id, version_of(name)) if other and other not in names}
     return tuple(names), lambda text: others.get(text, text)

@@ -89,7 +89,7 @@ def new_spec(
 
 
 def changed_spec(spec: ServiceSpec, flags: Flags, environment: Mapping[str, str]) -> ServiceSpec:
-    """Return `spec` with what the flags of `service update` name. Raises InvalidArgument, and NotFound for removals."""
+    """Apply the flags of `service update` to `spec`. Raises InvalidArgument, and NotFound for removals."""
     flags = with_found_removals(flags, spec)
     template, container = spec.task_template, spec.task_template.container_spec
     image, args = flags.get("image"), flags.get("args")
@@ -179,12 +179,12 @@ def _new_mode(flags: Flags) -> ServiceMode:
 
 
 def _default_mode(flags: Flags) -> str:
-    """What runs by a schedule is a job."""
+    """A service with a cron schedule is a job."""
     return "replicated-job" if flags.get("cron") else "replicated"
 
 
 def _schedule(schedule: CronSchedule | None, flags: Flags) -> CronSchedule | None:
-    """Return the schedule with what the flags name; an empty one ends it."""
+    """Apply the cron flags to the schedule; an empty `--cron` removes it."""
     given = {
         "time_zone": flags.get("cron_time_zone"),
         "concurrency": flags.get("cron_concurrency"),
@@ -203,7 +203,7 @@ def _schedule(schedule: CronSchedule | None, flags: Flags) -> CronSchedule | Non
 
 
 def _job_size(job: ReplicatedJob, flags: Flags) -> ReplicatedJob:
-    """Return a job of another size: as many at once as before, unless the flags say so."""
+    """Resize a job. Its concurrency is unchanged unless the flags set it."""
     total, concurrent = flags.get("replicas"), flags.get("max_concurrent")
     return ReplicatedJob(
         max_concurrent=job.max_concurrent if concurrent is None else concurrent,
@@ -331,7 +331,7 @@ def _changed_env(env: Sequence[str], flags: Flags, environment: Mapping[str, str
 
 
 def _changed_ports(ports: Sequence[PortConfig], flags: Flags) -> tuple[PortConfig, ...]:
-    """Remove by target port and protocol; an added port replaces what was published at the same place."""
+    """Remove by target port and protocol; an added port replaces an entry with the same published port."""
     removed = [port for text in flags.get("publish_rm", ()) for port in parse_short_port(text)]
     gone = [(port.target_port, port.protocol) for port in removed]
     kept = merged(ports, (), gone, lambda port: (port.target_port, port.protocol))

@@ -1,4 +1,4 @@
-"""The options about what a container sees around it: groups, name servers, other hosts, kernel settings, limits."""
+"""Service options for DNS, extra hosts, supplementary groups, sysctls and ulimits."""
 
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
@@ -13,13 +13,13 @@ from pyswarm.proto.model.spec import ContainerSpec
 Decorator = Callable[[Callable[..., Any]], Callable[..., Any]]
 
 _WHAT = (
-    ("dns", "ADDRESS", "name server", "ADDRESS"),
-    ("dns-option", "OPTION", "option of the resolver", "OPTION"),
-    ("dns-search", "DOMAIN", "search domain", "DOMAIN"),
-    ("group", "GROUP", "group of the user besides its own", "GROUP"),
-    ("host", "NAME:ADDRESS", "host that is known by name", "NAME[:ADDRESS]"),
-    ("sysctl", "NAME=VALUE", "kernel setting of the container's own", "NAME"),
-    ("ulimit", "NAME=SOFT[:HARD]", "limit of each process", "NAME"),
+    ("dns", "ADDRESS", "custom DNS server", "ADDRESS"),
+    ("dns-option", "OPTION", "DNS option", "OPTION"),
+    ("dns-search", "DOMAIN", "custom DNS search domain", "DOMAIN"),
+    ("group", "GROUP", "supplementary user group", "GROUP"),
+    ("host", "NAME:ADDRESS", "custom host-to-IP mapping", "NAME[:ADDRESS]"),
+    ("sysctl", "NAME=VALUE", "sysctl option", "NAME"),
+    ("ulimit", "NAME=SOFT[:HARD]", "ulimit option", "NAME"),
 )
 
 
@@ -29,13 +29,13 @@ def _many(name: str, metavar: str, text: str) -> Decorator:
 
 CREATE_SURROUNDINGS: tuple[Decorator, ...] = tuple(_many(n, form, f"Set a {what}") for n, form, what, _ in _WHAT)
 UPDATE_SURROUNDINGS: tuple[Decorator, ...] = (
-    *(_many(f"{n}-add", form, f"Add or change a {what}") for n, form, what, _ in _WHAT),
+    *(_many(f"{n}-add", form, f"Add or update a {what}") for n, form, what, _ in _WHAT),
     *(_many(f"{n}-rm", key, f"Remove a {what}") for n, _, what, key in _WHAT),
 )
 
 
 def with_surroundings(container: ContainerSpec, flags: Mapping[str, Any]) -> ContainerSpec:
-    """Return the container with what the flags of create (`dns`) or update (`dns_add`, `dns_rm`) say."""
+    """Apply the flags of create (`dns`) or update (`dns_add`, `dns_rm`) to a container spec."""
 
     def added(what: str) -> Sequence[str]:
         return (*flags.get(what, ()), *flags.get(f"{what}_add", ()))

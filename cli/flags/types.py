@@ -1,4 +1,4 @@
-"""Click types whose values are already what the model holds; every complaint names the accepted form."""
+"""Click parameter types that convert directly to model values. Each error names the accepted format."""
 
 from collections.abc import Callable, Mapping
 from typing import Any, Generic, TypeVar
@@ -39,7 +39,7 @@ class Parsed(click.ParamType, Generic[T]):  # type: ignore[type-arg, unused-igno
 
 
 class OneOf(Parsed[T]):
-    """A word that stands for a value."""
+    """A choice of keywords, each mapped to a value."""
 
     def __init__(self, name: str, words: Mapping[str, T]) -> None:
         super().__init__(name, self._look_up)

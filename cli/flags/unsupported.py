@@ -1,6 +1,7 @@
-"""Docker's options that we do not carry out: refused with what to do instead, or let pass with a warning.
+"""Docker options that pyswarm does not support: rejected with an alternative, or ignored with a warning.
 
-A service must be what was asked for, so what would change it is refused; what makes no difference here is let pass.
+An option that would change the service is rejected, so that a service always matches the request. One that makes no
+difference here is ignored.
 """
 
 from collections.abc import Callable
@@ -17,7 +18,7 @@ _REFUSED = {
 
 
 def refused_option(*names: str, remedy: str, is_flag: bool = False) -> Decorator:
-    """An option of Docker's that is refused by its name, and what to do instead."""
+    """A hidden Docker option that fails with `remedy` when it is used."""
 
     def refuse(context: click.Context, _: click.Parameter, value: Any) -> None:
         if value:

@@ -1,4 +1,4 @@
-"""What the flags of `service create` and `service update` hold, still as text: labels, ports, mounts (pure)."""
+"""Parse the values of `service create` and `service update` flags: labels, ports, mounts, secrets (pure)."""
 
 import csv
 from collections.abc import Iterable, Mapping, Sequence
@@ -95,7 +95,7 @@ def parse_mount(text: str) -> Mount:
 
 
 def _volume(fields: Mapping[str, str]) -> VolumeSpec | None:
-    """Return what the volume is to be; None if that is a directory like any other's."""
+    """Return the volume's spec, or None for a plain local volume."""
     options, labels = (
         {key.removeprefix(name): value for key, value in fields.items() if key.startswith(name)}
         for name in ("volume-opt=", "volume-label=")
@@ -173,8 +173,11 @@ def parse_scale(texts: Sequence[str]) -> dict[str, int]:
 def _fields(
     text: str, what: str, known: set[str], *, flags: frozenset[str], pairs: frozenset[str] = frozenset()
 ) -> dict[str, str]:
-    """Return `key=value,…` as a mapping; a key in `flags` may stand alone. One in `pairs` may come several times, as
-    `key=name=value`, and is found under `key=name`."""
+    """Parse `key=value,…` into a mapping.
+
+    A key in `flags` may have no value. A key in `pairs` may be repeated, as `key=name=value`, and is stored under
+    `key=name`.
+    """
     try:
         parts = next(csv.reader([text]), [])
     except csv.Error as error:

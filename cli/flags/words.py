@@ -1,4 +1,4 @@
-"""Split what one flag holds into words, as a shell would (pure)."""
+"""Split a flag's value into words, as a shell would (pure)."""
 
 from pyswarm.proto.codec.command_words import split_words
 from pyswarm.proto.errors import InvalidArgument

@@ -1,1 +1,1 @@
-"""Following a service until it has converged: the decision (pure), the bars (pure), the loop (edge)."""
+"""Progress display: follow a service until it converges. The decision and the bars are pure; the loop does the I/O."""

@@ -1,4 +1,4 @@
-"""Progress → text: bars for a terminal, a line per news for anything else (pure)."""
+"""Render service progress: bars on a terminal, otherwise one line per change (pure)."""
 
 from collections import Counter
 from collections.abc import Mapping, Sequence
@@ -36,7 +36,7 @@ def bars(progresses: Sequence[ServiceProgress], *, width: int, height: int) -> l
 
 
 def news(before: ServiceProgress | None, now: ServiceProgress) -> list[str]:
-    """Return the lines that tell what changed, for output that is not a terminal."""
+    """Return the lines that describe what changed, for output that is not a terminal."""
     lines = []
     if before is None or (before.done, before.desired) != (now.done, now.desired):
         lines.append(f"{now.name}: {now.done}/{now.desired} {now.aim}")
@@ -57,7 +57,7 @@ def news(before: ServiceProgress | None, now: ServiceProgress) -> list[str]:
 
 
 def _same_note(before: ServiceProgress | None, now: ServiceProgress) -> bool:
-    """A countdown is told once."""
+    """A countdown is printed only once."""
     is_countdown = now.note.startswith("Waiting ")
     return before is not None and (before.note == now.note or (is_countdown and before.note.startswith("Waiting ")))
 

@@ -1,4 +1,4 @@
-"""A build's news as text (pure): BuildKit's plain form, for which scripts look, and a picture for a terminal."""
+"""Render build progress (pure): BuildKit's plain format, which scripts parse, and a live display for a terminal."""
 
 import re
 from collections import deque
@@ -21,7 +21,7 @@ class _Step:
     mark: str = ""
     last: deque[str] = field(default_factory=lambda: deque(maxlen=_KEPT_LINES))
     rests: dict[bool, bytes] = field(default_factory=dict)
-    """By stream, what has no end of line yet."""
+    """By stream, the output after the last newline."""
 
 
 class BuildLines:
@@ -31,7 +31,7 @@ class BuildLines:
         self._failed: _Step | None = None
 
     def plain(self, news: pb.BuildNews) -> list[str]:
-        """Take in some news; return the lines that tell it."""
+        """Record a progress update and return the lines to print for it."""
         if news.kind == _News.BEGUN and news.name:
             self._steps[news.step] = _Step(len(self._steps) + 1, news.name, news.at)
         step = self._steps.get(news.step)
@@ -75,12 +75,12 @@ class BuildLines:
         return timed
 
     def last_words(self) -> list[str]:
-        """Return what the step that has failed said last."""
+        """Return the last output lines of the failed step."""
         step = self._failed
         return ["------", f" > {step.name}:", *step.last, "------"] if step and step.last else []
 
     def picture(self, now: float, *, columns: int, rows: int, has_ended: bool) -> list[str]:
-        """Return all steps, or the last that fit; those that run with their last lines."""
+        """Return the display: all steps, or the last ones that fit. Running steps include their latest output."""
         steps = list(self._steps.values())
         done = sum(step.ended_at is not None for step in steps)
         lines = []

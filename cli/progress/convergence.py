@@ -1,10 +1,10 @@
-"""Has a service become what was asked for? Decides from what the cluster says now, and for how long it said so.
+"""Decide whether a service has converged, from its current state and how long that state has lasted.
 
-Pure: `judge` maps (goal, observation, memory, now) to a verdict, which tells when to look again even if no event
-comes. Converged means: as many tasks of the newest version run as are wanted, no update is under way, and so it
-stayed for the update's monitor period. Waiting for ever helps nobody, so it gives up, with the reason, on tasks
-that keep failing, on tasks that no node can take, and on updates that were paused or rolled back. What merely does not
-advance is left to `deadline.py`.
+Pure: `evaluate` maps (goal, observation, timers, now) to a verdict, which includes when to check again if no event
+arrives. A service has converged when the desired number of tasks of the newest version are running, no update is in
+progress, and this has held for the update's monitor period. The wait fails, with a reason, on tasks that keep failing,
+on tasks that no node can take, and on updates that were paused or rolled back. `deadline.py` handles services that
+merely make no progress.
 """
 
 from collections import defaultdict
@@ -20,17 +20,17 @@ from pyswarm.proto.model.objects import Hold, Service, Task, UpdateStatus
 from pyswarm.proto.model.states import JobState, RestartCondition, TaskState, UpdateState
 
 FAILURES_MAX = 3
-"""Tasks of one slot that may fail before waiting longer is pointless."""
+"""How many tasks of one slot may fail before the wait is abandoned."""
 
 UNPLACED_SECONDS_MAX = 20.0
-"""How long no node may suit a task; a node that is just joining deserves that much."""
+"""How long a task may fit on no node; allows for a node that is just joining."""
 
 IN_VAIN_SECONDS_MAX = 3.0
-"""How long a service may wait for another that cannot come: our request may have mended it just now."""
+"""How long a service may wait for a dependency that cannot start: the current request may have just fixed it."""
 
 
 class Goal(Struct, frozen=True):
-    """What to wait for. `baseline` and `dead_before` were there before the request, and so say nothing about it."""
+    """What to wait for. `baseline` and `dead_before` predate the request, so they are not attributed to it."""
 
     service_id: str
     name: str
@@ -50,7 +50,7 @@ class Observation(Struct, frozen=True):
 
 
 class Memory(Struct, frozen=True):
-    """Since when (monotonic seconds) something has been so without interruption."""
+    """The monotonic times since which a condition has held without interruption."""
 
     stable_since: float | None = None
     unplaced_since: float | None = None
@@ -63,7 +63,7 @@ class Convergence(Enum):
 
 
 class Slot(Struct, frozen=True):
-    """What one slot does now; `state` is None while it has no task. `wait` is what it is waiting for, and no error."""
+    """The current state of one slot. `state` is None while it has no task. `wait` is a wait reason, not an error."""
 
     name: str
     state: TaskState | None
@@ -81,7 +81,7 @@ class ServiceProgress(Struct, frozen=True):
     outcome: Convergence = Convergence.WORKING
     remedy: str = ""
     aim: str = "running"
-    """What a task that is done is: running, updated, rolled back, or complete."""
+    """The state that counts as done: running, updated, rolled back, or complete."""
 
 
 class Finding(Struct, frozen=True):
@@ -91,7 +91,7 @@ class Finding(Struct, frozen=True):
 
 
 def judge(goal: Goal, seen: Observation, memory: Memory, now: float) -> Finding:
-    """Return how far the service is; `now` is in monotonic seconds."""
+    """Return the service's progress; `now` is in monotonic seconds."""
     service = seen.service
     if service is None:
         return _failed(ServiceProgress(goal.name, 0, 0), f"service {goal.name} was removed", "")
@@ -117,14 +117,14 @@ def judge(goal: Goal, seen: Observation, memory: Memory, now: float) -> Finding:
     is_settled = progress.done >= seen.desired and update not in (UpdateState.UPDATING, UpdateState.ROLLBACK_STARTED)
     if not is_settled and _is_held(service, seen, slots):
         held = _update_failure(service.update_status.state, service.update_status.message, goal)
-        return _failed(progress, held, f"Let it go on: `pyswarm service update --resume {goal.name}`.")
+        return _failed(progress, held, f"Resume it: `pyswarm service update --resume {goal.name}`.")
     if not is_settled:
         return Finding(_with(progress, _rollback_note(update, service.update_status.message)), Memory())
     since = now if memory.stable_since is None else memory.stable_since
     monitored = update in (UpdateState.COMPLETED, UpdateState.ROLLBACK_COMPLETED) or seen.desired == 0
     period = 0.0 if monitored else service.spec.update_config.monitor_seconds
     if now - since >= period:
-        # Where nothing had to be replaced, running tasks may break what was wished just now.
+        # If no task had to be replaced, running tasks may violate the new spec.
         _, also, broken = message.partition("no task had to be replaced; ") if is_updated else ("", "", "")
         note = f"Service {goal.name} converged{'; ' if also else ''}{broken}"
         return Finding(_with(progress, note, Convergence.CONVERGED), Memory(since))
@@ -135,7 +135,7 @@ def judge(goal: Goal, seen: Observation, memory: Memory, now: float) -> Finding:
 
 
 def _judge_held(progress: ServiceProgress, hold: Hold, memory: Memory, now: float) -> Finding:
-    """It starts once the services are there that it depends on, or never."""
+    """Evaluate a service that is held until the services it depends on are up, which may never happen."""
     if not hold.remedy:
         return Finding(_with(progress, hold.why), Memory())
     since = now if memory.unplaced_since is None else memory.unplaced_since
@@ -145,7 +145,7 @@ def _judge_held(progress: ServiceProgress, hold: Hold, memory: Memory, now: floa
 
 
 def _aim(service: Service, seen: Observation, update: UpdateState, *, is_updated: bool) -> str:
-    """Return what the tasks are that are counted as done: tasks that are still to be replaced run as well."""
+    """Return the word for the tasks that count as done. "running" would mislead while old tasks also run."""
     if is_updated or not any(t.is_live and t.spec_version < service.spec_version for t in seen.tasks):
         return "running"
     return "rolled back" if update is UpdateState.ROLLBACK_STARTED else "updated"
@@ -175,10 +175,10 @@ def _remedy(name: str) -> str:
 
 
 def _judge_job(goal: Goal, service: Service, seen: Observation, memory: Memory, now: float) -> Finding:
-    """A job is done when its present run has ended: the cluster says whether well."""
+    """A job is done when its current run has ended; the job status says whether it succeeded."""
     status = service.job_status
     if service.spec.schedule is not None:
-        # It runs when its time has come; a run that ended badly is told of by `service ls` and `inspect`.
+        # A scheduled job runs later; `service ls` and `inspect` report failed runs.
         note = "its schedule is suspended" if service.spec.schedule.suspended else "scheduled"
         return Finding(
             ServiceProgress(goal.name, 0, 0, (), aim="complete", note=note, outcome=Convergence.CONVERGED), Memory()
@@ -193,7 +193,7 @@ def _judge_job(goal: Goal, service: Service, seen: Observation, memory: Memory, 
         return _failed(progress, f"the job failed: {status.message}", _remedy(goal.name))
     if status.state is JobState.COMPLETE:
         return Finding(_with(progress, "job complete", Convergence.CONVERGED), Memory())
-    # A task that has no room now may get that of one which is running.
+    # A pending task may get the capacity that a running task frees.
     is_busy = any(task.is_live and task.state >= TaskState.ASSIGNED for task in seen.tasks)
     if not is_busy and (unplaced := _unplaced(seen)) is not None:
         return _wait_for_a_node(progress, unplaced, memory, now, goal)
@@ -218,9 +218,9 @@ def _job_slots(service: Service, seen: Observation) -> tuple[Slot, ...]:
 
 
 def _slots(service: Service, seen: Observation, goal: Goal, *, is_updated: bool) -> tuple[Slot, ...]:
-    """Return every slot that fills or is to fill, in the order of their names.
+    """Return every slot that is filled or should be, sorted by name.
 
-    `is_updated`: the managers say that the update is complete, so a task of an earlier version is one that fits.
+    `is_updated`: the managers report the update as complete, so a task of an earlier version needs no replacement.
     """
     by_slot: dict[str, list[Task]] = defaultdict(list)
     for task in seen.tasks:
@@ -231,7 +231,7 @@ def _slots(service: Service, seen: Observation, goal: Goal, *, is_updated: bool)
         wanted = [task for task in tasks if task.is_wanted]
         newest = wanted[-1] if wanted else tasks[-1]
         news = [newest, *(t for t in reversed(tasks) if t.id not in goal.dead_before)]
-        # It is expected that a task has no room until its predecessor has stopped.
+        # A task is expected to lack capacity until its predecessor has stopped.
         is_queued = newest.state is TaskState.PENDING and any(is_stopping(task, seen) for task in tasks)
         error = next((task_error(t) for t in news if task_error(t) and not (is_queued and t is newest)), "")
         if wanted:
@@ -248,13 +248,13 @@ def slot_name(task: Task, seen: Observation) -> str:
 
 
 def is_stopping(task: Task, seen: Observation) -> bool:
-    """Whether a task was told to stop and still holds its place on a node that can be expected to stop it."""
+    """Whether a task is being stopped and still holds resources on a node that can be expected to stop it."""
     is_on_node = TaskState.ASSIGNED <= task.state <= TaskState.RUNNING
     return not task.is_wanted and is_on_node and task.node_id not in seen.lost_node_ids
 
 
 def _has_finished(service: Service, task: Task) -> bool:
-    """Whether the task ended well and its restart policy leaves it at that."""
+    """Whether the task succeeded and its restart policy does not restart it."""
     condition = service.spec.task_template.restart_policy.condition
     restarts = condition in (RestartCondition.ANY, RestartCondition.UNSET)
     return task.state is TaskState.COMPLETE and not restarts and task.spec_version == service.spec_version
@@ -271,7 +271,7 @@ def _fresh_update(service: Service, goal: Goal) -> UpdateState:
 
 
 def _is_held(service: Service, seen: Observation, slots: Sequence[Slot]) -> bool:
-    """Whether all that is missing is what an update would do that was paused before our request."""
+    """Whether the only remaining work belongs to an update that was paused before our request."""
     is_paused = service.update_status.state in (UpdateState.PAUSED, UpdateState.ROLLBACK_PAUSED)
     return is_paused and len(slots) >= seen.desired and all(s.is_done or s.state is TaskState.RUNNING for s in slots)
 
@@ -288,13 +288,13 @@ def _update_failure(update: UpdateState, message: str, goal: Goal) -> str:
 
 
 def _last_failure(seen: Observation, goal: Goal) -> str:
-    """Return why the newest task that broke since the request did; a rollback may be over before anybody looks."""
+    """Return the error of the newest task that failed since the request. A rollback may finish before we see it."""
     broken = [task for task in seen.tasks if task.id not in goal.dead_before and task_error(task)]
     return task_error(max(broken, key=lambda t: (t.status.timestamp, t.id))) if broken else ""
 
 
 def _task_failure(service: Service, seen: Observation, goal: Goal, slots: Sequence[Slot]) -> str:
-    """Return why tasks will not run, however long one waits; "" while they may."""
+    """Return why tasks will never run, or "" while they still may."""
     policy = service.spec.task_template.restart_policy
     ends = {TaskState.FAILED, TaskState.REJECTED}
     if policy.condition is RestartCondition.ANY:

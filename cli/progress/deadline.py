@@ -1,9 +1,9 @@
-"""Add to a service's progress what its tasks are waiting for, and end the wait at the progress deadline (pure).
+"""Add wait reasons to a service's progress, and end the wait at the progress deadline (pure).
 
-`convergence.py` gives up on what cannot succeed. This gives up on what merely does not advance. Progress is a slot
-reaching a state, or a part of its image, that it has not reached before, so retrying is not progress. A job's task that
-runs always counts as progress. During a rolling update the managers apply the deadline to each task and then pause or
-roll back, so only a standstill of the whole update is judged here.
+`convergence.py` gives up on what cannot succeed. This module gives up on what merely does not advance. Progress is a
+slot reaching a state, or a part of its image, that it has not reached before, so retrying is not progress. A running
+task of a job always counts as progress. During a rolling update the managers apply the deadline to each task and then
+pause or roll back, so only a stall of the whole update is detected here.
 """
 
 from collections import defaultdict
@@ -26,7 +26,7 @@ from pyswarm.proto.model.objects import Service, Task
 from pyswarm.proto.model.states import RestartCondition, TaskState, UpdateState
 
 SHOW_AFTER_SECONDS: Final = 2.0
-"""A task that stays in one state for less is not said to wait."""
+"""A task that stays in one state for less than this is not shown as waiting."""
 
 UPDATE_SLACK_SECONDS: Final = 10.0
 """Lets the managers act on the deadline first, so that a rollback is followed to its end."""
@@ -59,10 +59,10 @@ def apply_deadline(
     *,
     unfinished: frozenset[str] = frozenset(),
 ) -> tuple[Finding, Clocks | None]:
-    """Return the finding with wait reasons, or as a failure once the deadline has passed, and the new clocks.
+    """Return the verdict with wait reasons, or a failure once the deadline has passed, and the new clocks.
 
-    `unfinished` names the services that the same command still follows. Each has a deadline of its own, so the
-    clocks of a service that depends on one do not run yet (None).
+    `unfinished` names the services that the same command still follows. Each has its own deadline, so the clocks of a
+    service that depends on one do not run yet (None).
     """
     service, progress = observation.service, finding.progress
     if service is None or progress.outcome is not Convergence.WORKING:
@@ -132,7 +132,7 @@ def _after_task(clock: SlotClock, task: Task, now: float) -> SlotClock:
 
 
 def _may_run_long(service: Service, tasks: Sequence[Task]) -> bool:
-    """Whether the time that a job's task runs is free: unless it has failed before and may be retried without end."""
+    """Whether a job task's run time is exempt from the deadline: yes, unless it failed before and may retry forever."""
     earlier_failed = any(task.state.is_failure for task in tasks[:-1])
     return service.spec.mode.is_job and not (earlier_failed and _retries_forever(service))
 

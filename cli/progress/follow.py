@@ -1,7 +1,7 @@
-"""Follow services until each has converged or failed: watch, read, judge, show. Decides nothing itself.
+"""Follow services until each has converged or failed: watch, read, evaluate, display. convergence.py decides.
 
-Every commit that touches a followed service wakes the loop; missed or doubled events are harmless, because the
-loop reads the state anew each time. A lost connection is opened again, with backoff, until a deadline.
+Every commit that touches a followed service wakes the loop. Missed or duplicate events are harmless, because the loop
+reads the whole state each time. A lost connection is reopened, with backoff, until a deadline.
 """
 
 import asyncio
@@ -20,11 +20,11 @@ from pyswarm.proto.model.states import NodeState
 from pyswarm.proto.rpc.patience import Patience
 
 READ_GAP_SECONDS = 0.1
-"""Least time between two reads, so that a burst of commits does not become a burst of reads."""
+"""Minimum time between two reads, so that a burst of commits does not become a burst of reads."""
 
 
 async def goal_before(client: ControlClient, service_id: str, name: str, *, is_rollback: bool = False) -> Goal:
-    """Return a goal for a request about to be made: what is in the past now will not count."""
+    """Return a goal for a request that is about to be made, so that earlier failures and updates are ignored."""
     row = (await client.services([service_id]))[0]
     listed = await client.tasks(service_ids=[service_id])
     dead = frozenset(task.id for task in listed.tasks if task.state.is_terminal)
@@ -85,7 +85,9 @@ class _Follower:
         """Wait before the next connection. Raises Unavailable once that has lasted too long."""
         lost = Unavailable(
             f"lost sight of the service: {error.message}",
-            remedy="It goes on without us: `pyswarm service ps` shows it once a manager answers.",
+            remedy=(
+                "The operation continues in the background. Check it with `pyswarm service ps` once a manager responds."
+            ),
         )
         await self._patience.after(lost)
 
@@ -94,7 +96,7 @@ class _Follower:
         return self._client.watch(kinds=["service", "task"], service_id=only, stack="" if only else self._stack)
 
     async def _look(self) -> tuple[list[ServiceProgress], float | None]:
-        """Read the goals' services and tasks, and judge each; return also when to look again at the latest."""
+        """Read and evaluate the goals' services and tasks. Also return the latest time for the next check."""
         seen = await observe(self._client, self._goals, self._stack)
         self._patience.answered()
         now = SYSTEM_CLOCK.monotonic()
@@ -111,7 +113,7 @@ class _Follower:
 
 
 class _Changes:
-    """A stream of commits as one flag: something changed since the last look."""
+    """Reduces a stream of commits to one flag: something changed since the last check."""
 
     def __init__(self, stream: AsyncIterator[object]) -> None:
         self._stream = stream
@@ -119,7 +121,7 @@ class _Changes:
         self._lost: SwarmError | None = None
 
     async def pump(self) -> None:
-        """Read the stream to its end; how it ended is told by `wait_until`."""
+        """Read the stream to its end; `wait_until` raises the error that ended it."""
         try:
             async for _ in self._stream:
                 self._changed.set()
@@ -129,7 +131,7 @@ class _Changes:
         self._changed.set()
 
     async def wait_until(self, moment: float | None) -> None:
-        """Return at the next change, or at `moment` (monotonic seconds). Raises what ended the stream."""
+        """Return at the next change, or at `deadline` (monotonic seconds). Raises the error that ended the stream."""
         delay = None if moment is None else max(0.0, moment - SYSTEM_CLOCK.monotonic())
         with suppress(TimeoutError):
             async with asyncio.timeout(delay):
@@ -140,7 +142,7 @@ class _Changes:
 
 
 async def observe(client: ControlClient, goals: Sequence[Goal], stack: str) -> dict[str, Observation]:
-    """Return what the cluster says of each goal's service, by service id."""
+    """Return the current state of each goal's service, by service id."""
     if stack:
         rows = await client.services(stack=stack)
     else:

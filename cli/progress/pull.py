@@ -1,18 +1,18 @@
-"""What to print of an image pull: a line whenever a layer's status changes (pure)."""
+"""Render an image pull: one line whenever a layer's status changes (pure)."""
 
 from pyswarm.proto.codec.human import size
 
 
 class PullLines:
-    """Remembers what was told of each layer."""
+    """Remembers the last printed status of each layer."""
 
     def __init__(self) -> None:
         self._told: dict[str, str] = {}
         self.has_news = False
-        """Whether anything of the image was not here yet."""
+        """Whether any layer was not on this node yet."""
 
     def news(self, layer: str, status: str, current_bytes: int, total_bytes: int) -> list[str]:
-        """Return the lines to print for one progress message; bytes alone are no news."""
+        """Return the lines to print for one progress message. A change in byte counts alone prints nothing."""
         if not status or self._told.get(layer) == status:
             return []
         self._told[layer] = status

@@ -19,7 +19,7 @@ class Reporter:
         self._told: dict[str, ServiceProgress] = {}
 
     def show(self, progresses: Sequence[ServiceProgress]) -> None:
-        """Show how far each service is now; the same state twice shows nothing new."""
+        """Show each service's current progress. An unchanged state prints nothing."""
         if self._is_quiet:
             return
         if self._is_terminal:

@@ -1,6 +1,6 @@
-"""Wait until something holds in the cluster: look once a watch is in place, and again after each change.
+"""Wait for a condition in the cluster: check it once a watch is established, and again after each change.
 
-A lost connection is opened again, with backoff, until a deadline.
+A lost connection is reopened, with backoff, until a deadline.
 """
 
 import asyncio
@@ -13,7 +13,7 @@ from pyswarm.proto.errors import SwarmError, Unavailable
 from pyswarm.proto.rpc.patience import Patience
 
 LOOK_GAP_SECONDS = 0.2
-"""Least time between two looks, so that a burst of commits does not become a burst of reads."""
+"""Minimum time between two checks, so that a burst of commits does not become a burst of reads."""
 
 
 class Remaining(Struct, frozen=True):

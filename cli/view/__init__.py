@@ -1,1 +1,1 @@
-"""What people see: model objects → rows → tables, templates, JSON (pure; the moment `now` is handed in)."""
+"""Output formatting: model objects → rows → tables, templates and JSON (pure; the time `now` is passed in)."""

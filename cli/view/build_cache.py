@@ -45,5 +45,5 @@ def cache_row(records: Sequence[pb.BuildCacheRecord]) -> Row:
 
 
 def own_bytes(records: Iterable[pb.BuildCacheRecord]) -> int:
-    """Return what the removal of records frees: not what images have, too."""
+    """Return the bytes that removing these records frees, which excludes layers shared with images."""
     return sum(each.size_bytes for each in records if not each.is_shared)

@@ -1,4 +1,4 @@
-"""`image ls --cluster`."""
+"""Rows for `image ls --cluster`: the images stored in the cluster, and the nodes that hold them."""
 
 from collections.abc import Sequence
 
@@ -19,7 +19,7 @@ COLUMNS = (
 
 
 def cluster_image_rows(images: Sequence[pb.KeptImage], *, now: float, whole: bool) -> list[Row]:
-    """Return a row for each, the latest first. Its id is what `image rm --cluster` takes. `whole`: digests are."""
+    """Return a row for each image, the latest first. Its id is what `image rm --cluster` takes."""
     return [_row(image, now, whole) for image in sorted(images, key=lambda each: (-each.pushed_at, each.reference))]
 
 

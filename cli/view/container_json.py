@@ -1,6 +1,6 @@
-"""`container inspect` of a task's container: Docker's inspect, but for the members that scripts know in another form.
+"""`container inspect` for a task's container: Docker's format, except for fields that scripts expect in another form.
 
-Its id is the task's, times have six digits, and lists are empty rather than null.
+The id is the task's, times have six fractional digits, and lists are empty rather than null.
 """
 
 from collections.abc import Mapping, Sequence
@@ -24,8 +24,11 @@ _LISTS = {
 def container_json(
     container: pb.Container, *, name: str, state: str, volumes: Sequence[StoredVolume], image: Mapping[str, Any]
 ) -> Json:
-    """Return what `container inspect` prints. `state` is Docker's word for it, `volumes` are the node's;
-    `image` is what the image's config says where the container's own says nothing."""
+    """Return the output of `container inspect`.
+
+    `state` is Docker's name for the state, `volumes` are the node's, and `image` is the image's config, which supplies
+    defaults.
+    """
     config, told = container.config, inspect_json(Seen(container), image)
     for part, members in _LISTS.items():
         told[part] |= {member: told[part][member] or [] for member in members}
@@ -50,7 +53,7 @@ def container_json(
 
 
 def _mounts(container: pb.Container, volumes: Sequence[StoredVolume]) -> list[Json]:
-    """Those that were asked for, then the volumes that the image declares."""
+    """Return the requested mounts, then the volumes that the image declares."""
     named = {volume.name: volume for volume in volumes if not volume.target}
     own = {volume.target: volume for volume in volumes if volume.target and container.id in volume.containers}
     told = [
@@ -76,6 +79,6 @@ def _mount(mount: types_pb2.Mount, volume: StoredVolume | None) -> Json:
 
 
 def own_address(config: pb.ContainerConfig) -> str:
-    """Return the address that the container's own name leads to: a task is given it with its network."""
+    """Return the address that the container's hostname resolves to; a task gets it with its network."""
     named = (host.partition(":") for host in config.extra_hosts)
     return next((address for name, _, address in reversed([*named]) if name == config.hostname), "")

@@ -76,7 +76,7 @@ def _stats_row(before: pb.ContainerStats | None, after: pb.ContainerStats, name:
 
 
 def _pressure(stats: pb.ContainerStats, field: str) -> str:
-    """Return how much of the last ten seconds some, and all, processes waited; `--` where the kernel does not tell."""
+    """Return the share of the last ten seconds in which some and all processes stalled; `--` if not reported."""
     if not stats.HasField(field):  # type: ignore[arg-type]
         return "--"
     pressure: pb.Pressure = getattr(stats, field)

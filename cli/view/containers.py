@@ -1,4 +1,4 @@
-"""`container ls`."""
+"""Rows for `container ls`."""
 
 import json
 from collections.abc import Mapping, Sequence
@@ -26,9 +26,9 @@ _COMMAND_WIDTH = 20
 
 
 class StoredContainer(Struct, frozen=True):
-    """A container on this node, as its runtime tells it. Moments in seconds since the epoch, 0 for not yet.
+    """A container on this node, as its runtime reports it. Times are seconds since the epoch, 0 for not yet.
 
-    `state` is Docker's word. `health`: starting, healthy or unhealthy; "" when nobody checks it.
+    `state` is Docker's name for it. `health` is starting, healthy or unhealthy, or "" without a health check.
     """
 
     id: str
@@ -47,11 +47,11 @@ class StoredContainer(Struct, frozen=True):
     """(Source, target): the source is a path of the node or a volume's name."""
     is_own: bool = False
     ports: tuple[tuple[str, str], ...] = ()
-    """Of one's own, as `published_at` has them."""
+    """For a standalone container, in the format of `published_at`."""
 
 
 def published_at(record: local_pb2.OwnContainer) -> list[tuple[str, str]]:
-    """Return each open port of a container ("80/tcp") with where it is on the node ("0.0.0.0:8080")."""
+    """Return each published port of a container ("80/tcp") with its address on the node ("0.0.0.0:8080")."""
     ports = sorted((p.target_port, p.protocol or "tcp", p.host_address or "0.0.0.0", p.host_port) for p in record.ports)
     return [
         (f"{target}/{protocol}", f"[{address}]:{port}" if ":" in address else f"{address}:{port}")

@@ -1,4 +1,4 @@
-"""`system df`: what takes up a node's disk, and what of it could be given back (pure)."""
+"""Rows for `system df`: a node's disk usage, and how much of it is reclaimable (pure)."""
 
 from collections import Counter
 from collections.abc import Collection, Iterable, Mapping, Sequence
@@ -40,7 +40,7 @@ VOLUME_COLUMNS = (column("VOLUME NAME", "Name"), column("LINKS", "Links"), colum
 
 
 class Usage(Struct, frozen=True):
-    """What there is on a node, and its bytes: of layers, which images share, of containers and of volumes."""
+    """A node's objects and their sizes. Images are measured by layer, since they share layers."""
 
     images: Sequence[StoredImage]
     containers: Sequence[StoredContainer]

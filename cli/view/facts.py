@@ -1,4 +1,4 @@
-"""`--pretty`: one object as names and values, sections indented; what is empty is left out."""
+"""Render `--pretty` output: names and values, with indented sections. Empty values are omitted."""
 
 from collections.abc import Mapping, Sequence
 from datetime import UTC, datetime
@@ -10,7 +10,7 @@ _WIDTH = 19
 
 
 def render_facts(facts: Sequence[Fact]) -> str:
-    """Return `Name: value` lines, with values one below the other. No value can add a line."""
+    """Return `Name: value` lines with the values aligned. Newlines in values are escaped."""
     lines = []
     for name, value in facts:
         if isinstance(value, str):
@@ -24,7 +24,7 @@ def render_facts(facts: Sequence[Fact]) -> str:
 
 
 def rfc3339(moment: float) -> str:
-    """Return a moment (seconds since the epoch) as Docker writes it in JSON, in UTC."""
+    """Format a timestamp (seconds since the epoch) as Docker does in JSON, in UTC."""
     if not moment:
         return "0001-01-01T00:00:00Z"
     return datetime.fromtimestamp(moment, UTC).strftime("%Y-%m-%dT%H:%M:%S.%fZ")

@@ -1,4 +1,4 @@
-"""`image history`: the steps by which an image came about, the newest first (pure)."""
+"""Rows for `image history`: the steps that built an image, newest first (pure)."""
 
 from collections.abc import Mapping, Sequence
 from datetime import datetime

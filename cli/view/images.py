@@ -1,4 +1,4 @@
-"""`image ls` and `image inspect`."""
+"""Rows for `image ls`, JSON for `image inspect`, and image lookup by name or id."""
 
 from collections.abc import Mapping, Sequence
 from typing import Any
@@ -25,7 +25,7 @@ _NONE = "<none>"
 
 
 class StoredImage(Struct, frozen=True):
-    """An image on this node, as its runtime tells it."""
+    """An image on this node, as its runtime reports it."""
 
     id: str
     digest: str
@@ -39,7 +39,7 @@ class StoredImage(Struct, frozen=True):
 def image_rows(images: Sequence[StoredImage], *, now: float, no_trunc: bool = False) -> list[Row]:
     """Return one row for each name of each image, the newest image first.
 
-    A tag that a service has pulled with its digest, and somebody else without, is one name.
+    A tag that was pulled both with a digest (by a service) and without one counts as one name.
     """
     rows = (
         _row(image, reference, now, no_trunc)
@@ -63,9 +63,9 @@ def keep_images(rows: Sequence[Row], filters: Filters) -> list[Row]:
 
 
 def find_image(images: Sequence[StoredImage], name: str) -> StoredImage:
-    """Return the image of this name, id or unique beginning of an id. Raises NotFound, InvalidArgument.
+    """Return the image with this name, id or unique id prefix. Raises NotFound, InvalidArgument.
 
-    What a service has pulled has a name with a digest, and is listed, and found, without it.
+    An image pulled by a service has a name with a digest, but is listed and matched without it.
     """
     digits = name.removeprefix("sha256:")
     found = [image for image in images if digits and image.id.removeprefix("sha256:").startswith(digits)]

@@ -1,4 +1,4 @@
-"""`pyswarm info`."""
+"""JSON and text output of `pyswarm info`."""
 
 from collections.abc import Mapping, Sequence
 from typing import Any
@@ -10,7 +10,7 @@ from pyswarm.proto.model.spec import ClusterSpec
 
 
 def node_info(status: Mapping[str, Any]) -> dict[str, Any]:
-    """Return what pyswarmd's status says of this node."""
+    """Return this node's fields, from pyswarmd's status."""
     role = status.get("role") or ""
     return {
         "LocalNodeState": _state(status),
@@ -55,7 +55,7 @@ def manager_info(
     nodes: int,
     server_version: str,
 ) -> dict[str, Any]:
-    """Return what a manager says of the cluster."""
+    """Return the cluster's fields, from a manager's response."""
     return {
         "NodeID": node_id,
         "ClusterID": cluster_id,
@@ -73,7 +73,7 @@ def manager_info(
 
 
 def network_info(spec: ClusterSpec) -> dict[str, Any]:
-    """Return the cluster's settings for networks, with what holds where it has none."""
+    """Return the cluster's network settings, with defaults for those that are unset."""
     return {
         "DefaultAddrPool": list(spec.default_address_pools or DEFAULT_ADDRESS_POOLS),
         "SubnetSize": spec.subnet_size or DEFAULT_SUBNET_SIZE,
@@ -83,7 +83,7 @@ def network_info(spec: ClusterSpec) -> dict[str, Any]:
 
 
 def with_dockers_names(found: Mapping[str, Any]) -> dict[str, Any]:
-    """Return it with what scripts read of `docker info`: `{{.Swarm.LocalNodeState}}`, `{{.Swarm.NodeID}}`."""
+    """Add the fields that scripts read from `docker info`: `{{.Swarm.LocalNodeState}}`, `{{.Swarm.NodeID}}`."""
     names = ("NodeID", "NodeAddr", "LocalNodeState", "ControlAvailable", "Error", "RemoteManagers", "Nodes", "Managers")
     known = {name: found[name] for name in names if name in found}
     networks = {name: found[name] for name in ("DefaultAddrPool", "SubnetSize", "DataPathPort") if name in found}
@@ -92,7 +92,7 @@ def with_dockers_names(found: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def info_text(found: Mapping[str, Any]) -> str:
-    """Return the same for people."""
+    """Render the info as human-readable text."""
     state = str(found.get("LocalNodeState", "active"))
     cluster = {
         "NodeID": str(found.get("NodeID", "")),

@@ -1,4 +1,4 @@
-"""`system df`: which images leave by themselves, and when (pure)."""
+"""`system df`: which images garbage collection will remove, and when (pure)."""
 
 from collections.abc import Mapping, Sequence
 
@@ -13,7 +13,7 @@ _SETTING = "images.remove-above-percent in config.toml"
 
 
 class Leaving(Struct, frozen=True):
-    """By the images' ids. `turns`: what each frees, the first to go first. `stays`: why the others do not go."""
+    """Keyed by image id. `freed_bytes` is in removal order; `keep_reasons` says why the other images are kept."""
 
     mark_percent: int
     used_bytes: int
@@ -38,7 +38,7 @@ def leaving_note(leaving: Leaving) -> str:
 
 
 def leaving_rows(leaving: Leaving, images: Sequence[StoredImage], *, now: float) -> list[Row]:
-    """Return a row for each name of each image, those first that go first."""
+    """Return a row for each name of each image, in removal order."""
     places = {image: place for place, image in enumerate(leaving.turns, start=1)}
     rows = sorted(image_rows(images, now=now, no_trunc=True), key=lambda row: places.get(row["ID"], len(places) + 1))
 

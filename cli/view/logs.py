@@ -1,4 +1,4 @@
-"""The lines of `service logs`."""
+"""Format and write the lines of `service logs` and `container logs`."""
 
 import sys
 from collections.abc import Iterable
@@ -24,7 +24,7 @@ class LogStyle(Struct, frozen=True):
 
 
 def origin_of(task_id: str, listed: TaskList, style: LogStyle) -> str:
-    """Return `service.slot.task@node`, which stands before each line; nothing if lines are wanted alone."""
+    """Return the line prefix `service.slot.task@node`, or "" for raw output."""
     if style.raw:
         return ""
     task = next((t for t in listed.tasks if t.id == task_id), None)
@@ -40,12 +40,12 @@ def log_lines(piece: LogPiece, details: str, origin: str, style: LogStyle) -> by
     """Return `[time ]origin[details ]data` and a newline for each line; the data as it is."""
     moment = f"{rfc3339(piece.timestamp)} " if style.timestamps else ""
     head = escape_line(f"{moment}{origin}{f'{details} ' if style.details else ''}").encode()
-    # Nothing is done for each line: there may be millions.
+    # No per-line Python code: there may be millions of lines.
     return head + (piece.data.replace(b"\n", b"\n" + head) if head else piece.data) + b"\n"
 
 
 def write_pieces(pieces: Iterable[tuple[str, bytes]]) -> None:
-    """Write to the output of the same name, in this order also where both are one terminal."""
+    """Write each chunk to stdout or stderr, preserving the order even when both are the same terminal."""
     for stream, written in groupby(pieces, key=itemgetter(0)):
         out = sys.stderr.buffer if stream == "stderr" else sys.stdout.buffer
         out.writelines(data for _, data in written)

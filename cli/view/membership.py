@@ -1,4 +1,4 @@
-"""What `init`, `join`, `join-token` and `unlock-key` say."""
+"""Messages printed by `init`, `join`, `join-token`, `unlock-key` and `restore`."""
 
 from collections.abc import Mapping, Sequence
 from typing import Any
@@ -16,7 +16,7 @@ def how_to_unlock(key: str) -> str:
 
 
 def initialized(node_id: str, worker_token: str, address: str) -> str:
-    """Return the text that tells how to add nodes to a cluster just made."""
+    """Return the instructions for adding nodes to a new cluster."""
     return (
         f"Swarm initialized: current node ({node_id}) is now a manager.\n\n"
         f"{how_to_join('worker', worker_token, endpoint(address))}\n\n"
@@ -38,7 +38,7 @@ def endpoint(address: str) -> str:
 
 
 def only_manager(node_id: str, removed: Sequence[str]) -> str:
-    """Return what `init --force-new-cluster` says in the end."""
+    """Return the final message of `init --force-new-cluster`."""
     gone = f"Removed: {', '.join(removed)}. " if removed else ""
     return f"""Node {node_id} is now the only manager of its cluster; services, workers and their tasks stay.
 
@@ -47,7 +47,7 @@ To have more managers, run `pyswarm join-token manager` and follow the instructi
 
 
 def restored(node_id: str, services: int, nodes: int, removed: Sequence[str], *, is_autolocked: bool) -> str:
-    """Return what `restore` says in the end."""
+    """Return the final message of `restore`."""
     locked = "\nIts managers are locked when they start, with the unlock key of the backup." if is_autolocked else ""
     gone = f"Removed: {', '.join(removed)}. " if removed else ""
     return f"""Cluster restored: this node ({node_id}) is its only manager.

@@ -21,7 +21,7 @@ NETWORK_COLUMNS = (
     column("SCOPE", "Scope"),
 )
 FURTHER_COLUMNS: tuple[Column, ...] = (column("IPV4", "IPv4"), column("IPV6", "IPv6"))
-"""Those that only a template has, and whose heading does not follow from their key."""
+"""Columns that only a template can select, and whose header cannot be derived from their key."""
 
 
 def keep_networks(networks: Iterable[Network], filters: Filters, *, used: Collection[str]) -> list[Network]:

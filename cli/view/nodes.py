@@ -1,4 +1,4 @@
-"""`node ls` and `node inspect --pretty`."""
+"""Rows for `node ls`, and text for `node inspect --pretty`."""
 
 from collections.abc import Sequence
 
@@ -54,7 +54,7 @@ def manager_status(node: Node) -> str:
 
 
 def node_pretty(node: Node) -> str:
-    """Return one node for people."""
+    """Render one node as human-readable text."""
     description, status = node.description, node.status
     manager = node.manager_status
     return render_facts(
@@ -108,7 +108,7 @@ def trouble_warnings(nodes: Sequence[Node]) -> list[str]:
 
 
 def network_troubles(node: Node) -> list[str]:
-    """Return what the node says keeps packets from their way, each with what helps."""
+    """Return the network problems that the node reports, each with its remedy."""
     return [f"{each.what.rstrip('.')}. {each.remedy}".rstrip() for each in node.status.network_troubles]
 
 

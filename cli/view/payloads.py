@@ -1,4 +1,4 @@
-"""`secret ls|inspect` and `config ls|inspect`."""
+"""Rows and text for `secret ls|inspect` and `config ls|inspect`."""
 
 from collections.abc import Sequence
 

@@ -1,4 +1,4 @@
-"""What a service's containers have beyond the usual, in words for `inspect --pretty` (pure)."""
+"""A service's privileges, devices and tuning, as fields for `inspect --pretty` (pure)."""
 
 from msgspec.structs import asdict
 
@@ -10,7 +10,7 @@ from pyswarm.proto.model.spec import ContainerSpec
 
 
 def powers_told(container: ContainerSpec) -> dict[str, str]:
-    """Return lines by their headings; those of what it does not have are empty."""
+    """Return the values by heading; unset ones are empty."""
     wanted, tuning = container.confinement or Confinement(), container.tuning or Tuning()
     requests = [(request.driver == CDI, request_text(request)) for request in wanted.device_requests]
     modes = asdict(wanted).items()

@@ -1,4 +1,4 @@
-"""`pyswarm raft status`: the group's worth in words, and a row for each member."""
+"""Output of `pyswarm raft status`: a quorum summary, and a row for each member."""
 
 from collections.abc import Mapping, Sequence
 from typing import Any
@@ -27,7 +27,7 @@ RAFT_COLUMNS = (
 
 
 def raft_json(told: pb.RaftStatusResponse) -> dict[str, Any]:
-    """Return all that is told; what nobody knows is None."""
+    """Return the whole status; unknown values are None."""
     group = told.group
     return {
         "Quorum": _QUORUM.get(group.quorum, "unknown"),
@@ -68,7 +68,7 @@ def _row(standing: pb.RaftStanding, told: pb.RaftStatusResponse) -> Row:
 
 
 def raft_text(found: Mapping[str, Any]) -> str:
-    """Return the same for people."""
+    """Render the status as human-readable text."""
     lines = [f"Quorum: {_quorum_words(found)}", f"Leader: {_leader_words(found)}", ""]
     lines.append(render_list(found["Members"], RAFT_COLUMNS))
     failures = [f"{_name(row)}: {row['Error']}" for row in found["Members"] if row["Error"]]
@@ -76,7 +76,7 @@ def raft_text(found: Mapping[str, Any]) -> str:
 
 
 def why_no_quorum(found: Mapping[str, Any]) -> tuple[str, str] | None:
-    """Return (cause, remedy) when the group can decide nothing."""
+    """Return (cause, remedy) if the group cannot commit, or else None."""
     if found["Quorum"] == HELD:
         return None
     reach = f"{found['Reached']} of {found['Voters']} managers answer and {found['Needed']} are needed"

@@ -70,7 +70,7 @@ def ports_of(service: Service) -> Sequence[PortConfig]:
 
 
 def service_pretty(service: Service, *, now: float) -> str:
-    """Return one service for people."""
+    """Render one service as human-readable text."""
     spec, template = service.spec, service.spec.task_template
     container, placement = template.container_spec, template.placement
     addresses = {each.network_id: each.address for each in service.virtual_addresses}

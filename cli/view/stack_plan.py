@@ -1,4 +1,4 @@
-"""What a deploy would do, for people (pure)."""
+"""Render the output of `stack plan`: what a deploy would do (pure)."""
 
 from collections.abc import Iterator
 

@@ -58,7 +58,7 @@ def state_name(state: TaskState) -> str:
 
 
 def natural(name: str) -> tuple[Any, ...]:
-    """Sort key that puts web.2 before web.10; text stands at even places, so that keys compare."""
+    """Sort key that puts web.2 before web.10. Text is always at even indexes, so keys are comparable."""
     return tuple(int(part) if index % 2 else part for index, part in enumerate(_NUMBER.split(name)))
 
 

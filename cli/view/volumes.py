@@ -1,4 +1,4 @@
-"""`volume ls` and `volume inspect`."""
+"""Rows for `volume ls`, and JSON for `volume inspect`."""
 
 from collections.abc import Mapping, Sequence
 from typing import Any
@@ -12,9 +12,10 @@ VOLUME_COLUMNS = (column("DRIVER", "Driver"), column("VOLUME NAME", "Name"))
 
 
 class StoredVolume(Struct, frozen=True):
-    """A volume of this node, as its runtime tells it; `containers` have it.
+    """A volume on this node, as its runtime reports it. `containers` are those that use it.
 
-    `target`: where the container has it, if it goes with one."""
+    `target`: the mount point, if the volume belongs to one container.
+    """
 
     name: str
     created_at: float

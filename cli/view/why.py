@@ -1,4 +1,4 @@
-"""An explanation for people: the state, a table of nodes by filter, what happened, what would help (pure)."""
+"""Render the output of `pyswarm why`: the state, each node's filter results, the history, and remedies (pure)."""
 
 from collections.abc import Sequence
 
@@ -24,7 +24,7 @@ def explanation_text(found: pb.Explanation, *, now: float) -> str:
 
 
 def _groups(groups: Sequence[pb.NodeGroup]) -> str:
-    """One line for each group of nodes; a filter that refuses none of them is left out, but for the first."""
+    """Render one line per group of nodes. Filters that reject no node are omitted, except the first."""
     names = [v.filter for v in groups[0].verdicts]
     shown = [n for i, n in enumerate(names) if i == 0 or any(group.verdicts[i].refusal for group in groups)]
     rows = []

@@ -1,4 +1,4 @@
-"""Have the runtime build, and answer its questions from the client's session."""
+"""Run a build in the runtime, and serve its requests for files, secrets and credentials from the client's session."""
 
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Mapping, Sequence
@@ -25,7 +25,7 @@ _More = asyncio.Queue[pb.BuildQuestion]
 
 @dataclass(frozen=True)
 class Offered:
-    """By the names of contexts: `directories`, and what of each is `ignored`."""
+    """`directories` and their `ignored` patterns are keyed by context name."""
 
     session: Session
     directories: Mapping[str, Directory]
@@ -46,7 +46,7 @@ class Answering:
     async def build(
         self, request: pb.BuildRequest, hear: Callable[[pb.BuildOutput], Awaitable[None]]
     ) -> pb.BuildResult:
-        """`hear` is told all but questions and the result."""
+        """Pass every output except questions and the result to `on_output`."""
         with self._calls:
             self._calls.callback(self._end)
             call = self._node.builder.BuildImage(self._inputs(request))
@@ -86,7 +86,7 @@ class Answering:
             yield pb.BuildInput(answer=answer)
 
     def _end(self) -> None:
-        """gRPC would wait for the next input for ever."""
+        """End the input stream; otherwise gRPC would wait for the next input forever."""
         while not self._answers.empty():
             self._answers.get_nowait()
         self._answers.put_nowait(None)
@@ -142,7 +142,7 @@ class Answering:
                 return await anext(aiter(call))
         except (TimeoutError, StopAsyncIteration) as error:
             remedy = "See `pyswarm info`, or build with --network none or host."
-            raise Unavailable("this node's worker lends no network", remedy=remedy) from error
+            raise Unavailable("the worker did not provide a network for the build", remedy=remedy) from error
 
 
 async def _forward(session: Session, agent: str, more: _More, send: Send) -> None:
@@ -151,7 +151,8 @@ async def _forward(session: Session, agent: str, more: _More, send: Send) -> Non
     with session.stream(method, kit.Piece, f"ssh agent {agent}", which) as stream:
 
         async def inward() -> None:
-            while (piece := await stream.read(None)) is not None:  # silent for as long as the step is
+            # No timeout: the step may be idle for any length of time.
+            while (piece := await stream.read(None)) is not None:
                 await send(pb.BuildAnswer(data=piece.data))
 
         async def outward() -> None:

@@ -1,4 +1,4 @@
-"""The builder's cache in BuildKit's words, for `buildx du` and `buildx prune` (pure)."""
+"""Convert and filter build cache records for BuildKit's DiskUsage and Prune: `buildx du` and `buildx prune` (pure)."""
 
 from collections.abc import Sequence
 
@@ -39,6 +39,6 @@ def _condition(text: str) -> tuple[str, str, str]:
 
 
 def _meets(record: pb.BuildCacheRecord, name: str, operator: str, value: str) -> bool:
-    """`~=` looks for its value as it is: a client's regular expression could take for ever."""
+    """`~=` is a substring match, because a client's regular expression could run forever."""
     own = {"id": record.id, "type": record.kind, "description": record.description}[name]
     return value in own if operator == "~=" else (own == value) == (operator == "==")

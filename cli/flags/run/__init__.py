@@ -1,4 +1,5 @@
-"""The flags of `run`, `create` and `container update`, made into the body that Docker's command line would send.
+"""Convert the flags of `run`, `create` and `container update` to the request body that Docker's CLI would send.
 
-That body has one reader (proto/codec/docker/container_body), so a container is the same whoever made it.
+The CLI and the Docker API share one parser for that body (proto/codec/docker/container_body), so both create the same
+container.
 """

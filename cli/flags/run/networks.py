@@ -1,4 +1,4 @@
-"""`--network`, `--publish` and their kin as members of Docker's body (pure)."""
+"""Convert `--network`, `--publish` and related flags to fields of Docker's request body (pure)."""
 
 from collections.abc import Iterator, Mapping
 from typing import Any, Final
@@ -13,7 +13,7 @@ _ADDRESSES: Final = {"ip": "IPv4Address", "ip6": "IPv6Address"}
 
 
 def network_members(flags: Mapping[str, Any]) -> Json:
-    """Flags such as `--ip` are about the first network. Raises InvalidArgument."""
+    """Flags such as `--ip` apply to the first network. Raises InvalidArgument."""
     wishes = [long_form_fields(text) if "=" in text else [("name", text)] for text in flags["network"] or ["default"]]
     wishes[0] += [("alias", alias) for alias in flags["network_alias"]]
     wishes[0] += [(key.replace("_", "-"), flags[key]) for key in (*_ADDRESSES, "mac_address") if flags[key]]
@@ -62,7 +62,7 @@ def port_members(flags: Mapping[str, Any]) -> Json:
 
 
 def _published(text: str) -> Iterator[tuple[str, str, str]]:
-    """Yield the container's port, and the node's address and port; for one port that may be a range to choose from."""
+    """Yield (container port, host address, host port). For a single container port, the host port may be a range."""
     if "=" in text:
         fields = dict(long_form_fields(text))
         if "target" not in fields or fields.keys() - {"published", "target", "protocol"}:

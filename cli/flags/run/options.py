@@ -1,4 +1,4 @@
-"""The options of `run` and `create`. Most are one member of Docker's body, and say which; spec.py reads the rest."""
+"""Options of `run` and `create`. Most map to one field of Docker's request body; spec.py handles the rest."""
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, Final, NamedTuple
@@ -15,8 +15,11 @@ Json = dict[str, Any]
 
 
 class Option(NamedTuple):
-    """`names` as in "-m --memory". `value` is a type, or what stands for a text in the help, with "..." where the
-    option may be repeated; a switch has none. `member` is where `make` puts it in the body."""
+    """`names` as in "-m --memory".
+
+    `value` is a Click type, or a metavar that ends in "..." if the option can be repeated, or "" for a boolean flag.
+    `field` is the path in the body at which the result of `convert` is stored.
+    """
 
     names: str
     value: click.ParamType | str  # type: ignore[type-arg, unused-ignore]
@@ -30,122 +33,188 @@ class Option(NamedTuple):
 
 
 LIMITS: Final = (
-    Option("--blkio-weight", COUNT, "Share of the disks' time, 10 to 1000", "HostConfig.BlkioWeight"),
-    Option("--cpu-period", COUNT, "Microseconds in which the quota counts", "HostConfig.CpuPeriod"),
-    Option("--cpu-quota", WHOLE, "Microseconds of processor time in each period", "HostConfig.CpuQuota"),
-    Option("--cpu-rt-period", COUNT, "The period of real-time processes", "HostConfig.CpuRealtimePeriod"),
-    Option("--cpu-rt-runtime", WHOLE, "The quota of real-time processes", "HostConfig.CpuRealtimeRuntime"),
-    Option("-c --cpu-shares", COUNT, "Share of busy processors (1024)", "HostConfig.CpuShares"),
-    Option("--cpus", CPUS, "Number of processors", "HostConfig.NanoCpus"),
-    Option("--cpuset-cpus", "0-3,5", "Processors that it may use", "HostConfig.CpusetCpus"),
-    Option("--cpuset-mems", "0-3,5", "Memory nodes that it may use", "HostConfig.CpusetMems"),
-    Option("-m --memory", BYTES, "Memory that it may have", "HostConfig.Memory"),
+    Option("--blkio-weight", COUNT, "Block IO relative weight, between 10 and 1000", "HostConfig.BlkioWeight"),
+    Option("--cpu-period", COUNT, "CPU CFS period in microseconds", "HostConfig.CpuPeriod"),
+    Option("--cpu-quota", WHOLE, "Limit the CPU CFS quota, in microseconds per period", "HostConfig.CpuQuota"),
+    Option("--cpu-rt-period", COUNT, "CPU real-time period in microseconds", "HostConfig.CpuRealtimePeriod"),
     Option(
-        "--memory-reservation", BYTES, "Memory that it keeps when the node runs short", "HostConfig.MemoryReservation"
+        "--cpu-rt-runtime", WHOLE, "Limit the CPU real-time runtime in microseconds", "HostConfig.CpuRealtimeRuntime"
     ),
-    Option("--memory-swap", SWAP, "Memory and swap together; -1: any swap", "HostConfig.MemorySwap"),
-    Option("--pids-limit", WHOLE, "Number of processes; 0 or -1: any", "HostConfig.PidsLimit"),
-    Option("--restart", "POLICY", "no, always, unless-stopped or on-failure[:TIMES] (no)"),
+    Option("-c --cpu-shares", COUNT, "CPU shares (relative weight; default 1024)", "HostConfig.CpuShares"),
+    Option("--cpus", CPUS, "Number of CPUs", "HostConfig.NanoCpus"),
+    Option("--cpuset-cpus", "0-3,5", "CPUs in which to allow execution", "HostConfig.CpusetCpus"),
+    Option("--cpuset-mems", "0-3,5", "Memory nodes in which to allow execution", "HostConfig.CpusetMems"),
+    Option("-m --memory", BYTES, "Memory limit", "HostConfig.Memory"),
+    Option("--memory-reservation", BYTES, "Memory soft limit", "HostConfig.MemoryReservation"),
+    Option("--memory-swap", SWAP, "Limit of memory plus swap; -1 for unlimited swap", "HostConfig.MemorySwap"),
+    Option("--pids-limit", WHOLE, "Limit the number of processes; 0 or -1 for unlimited", "HostConfig.PidsLimit"),
+    Option("--restart", "POLICY", "Restart policy: no, always, unless-stopped or on-failure[:TIMES] (default no)"),
 )
 """What `container update` changes."""
 
 _PROCESS: Final = (
-    Option("--name", "NAME", "Its name (one is made up)"),
-    Option("-a --attach", "STREAM...", "Attach to stdin, stdout or stderr alone"),
-    Option("--cidfile", "FILE", "Write its id into this new file"),
-    Option("--entrypoint", "PROGRAM", "In the place of the image's", "Entrypoint", lambda text: [text]),
-    Option("-e --env", "NAME=VALUE...", "Set a variable, or hand ours on"),
-    Option("--env-file", "FILE...", "Set the variables that a file has"),
-    Option("--group-add", "GROUP...", "A group of the user besides its own", "HostConfig.GroupAdd"),
-    Option("--init", "", "Run an init that hands signals on and reaps processes", "HostConfig.Init"),
-    Option("-i --interactive", "", "Keep its standard input open", "OpenStdin"),
-    Option("-l --label", "NAME=VALUE...", "Set a label"),
-    Option("--label-file", "FILE...", "Set the labels that a file has"),
-    Option("--annotation", "NAME=VALUE...", "Set an annotation", "HostConfig.Annotations", parse_labels),
-    Option("--log-driver", "NAME", "Where its output goes (json-file)", "HostConfig.LogConfig.Type"),
-    Option("--log-opt", "NAME=VALUE...", "An option of the log driver", "HostConfig.LogConfig.Config", parse_labels),
-    Option("--platform", "OS/ARCH", "The platform of the image that is pulled (this node's)"),
-    Option("--pull", click.Choice(("missing", "always", "never")), "When the image is pulled (missing)"),
-    Option("-q --quiet", "", "Do not tell how the pull goes"),
-    Option("--rm", "", "Remove it, with its volumes without a name, when it has ended", "HostConfig.AutoRemove"),
-    Option("--stop-signal", "SIGNAL", "By which it is asked to stop (the image's)", "StopSignal"),
-    Option("--stop-timeout", WHOLE, "Seconds from that signal to SIGKILL; -1: never (10)", "StopTimeout"),
-    Option("-t --tty", "", "Give it a terminal", "Tty"),
-    Option("-u --user", "USER[:GROUP]", "Run it as this user", "User"),
-    Option("-w --workdir", "DIR", "Run it in this directory", "WorkingDir"),
+    Option("--name", "NAME", "Assign a name to the container (default: generated)"),
+    Option("-a --attach", "STREAM...", "Attach only to STDIN, STDOUT or STDERR"),
+    Option("--cidfile", "FILE", "Write the container ID to this new file"),
+    Option(
+        "--entrypoint", "PROGRAM", "Overwrite the default ENTRYPOINT of the image", "Entrypoint", lambda text: [text]
+    ),
+    Option("-e --env", "NAME=VALUE...", "Set environment variables; NAME alone passes the local value"),
+    Option("--env-file", "FILE...", "Read in a file of environment variables"),
+    Option("--group-add", "GROUP...", "Add additional groups to join", "HostConfig.GroupAdd"),
+    Option(
+        "--init", "", "Run an init inside the container that forwards signals and reaps processes", "HostConfig.Init"
+    ),
+    Option("-i --interactive", "", "Keep STDIN open even if not attached", "OpenStdin"),
+    Option("-l --label", "NAME=VALUE...", "Set metadata on a container"),
+    Option("--label-file", "FILE...", "Read in a line delimited file of labels"),
+    Option(
+        "--annotation", "NAME=VALUE...", "Add an annotation to the container", "HostConfig.Annotations", parse_labels
+    ),
+    Option("--log-driver", "NAME", "Logging driver for the container (default json-file)", "HostConfig.LogConfig.Type"),
+    Option("--log-opt", "NAME=VALUE...", "Log driver options", "HostConfig.LogConfig.Config", parse_labels),
+    Option("--platform", "OS/ARCH", "Platform of the image to pull (default: this node's)"),
+    Option("--pull", click.Choice(("missing", "always", "never")), "When to pull the image (default missing)"),
+    Option("-q --quiet", "", "Suppress the pull output"),
+    Option(
+        "--rm",
+        "",
+        "Automatically remove the container and its anonymous volumes when it exits",
+        "HostConfig.AutoRemove",
+    ),
+    Option("--stop-signal", "SIGNAL", "Signal to stop the container (default: the image's)", "StopSignal"),
+    Option(
+        "--stop-timeout", WHOLE, "Seconds from the stop signal to SIGKILL; -1 waits forever (default 10)", "StopTimeout"
+    ),
+    Option("-t --tty", "", "Allocate a pseudo-TTY", "Tty"),
+    Option("-u --user", "USER[:GROUP]", "Username or UID, and optionally a group", "User"),
+    Option("-w --workdir", "DIR", "Working directory inside the container", "WorkingDir"),
 )
 
 _HEALTH: Final = (
     Option(
-        "--health-cmd", "COMMAND", "Tells whether it is healthy", "Healthcheck.Test", lambda line: ["CMD-SHELL", line]
-    ),
-    Option("--health-http", "PORT/PATH", "A page that tells the same", "Healthcheck.Test", lambda page: ["HTTP", page]),
-    Option("--health-tcp", "PORT", "A port that tells the same", "Healthcheck.Test", lambda port: ["TCP", port]),
-    Option("--health-interval", DURATION, "Time between checks (30s)", "Healthcheck.Interval", nanoseconds),
-    Option("--health-retries", COUNT, "Failures in a row that make it unhealthy (3)", "Healthcheck.Retries"),
-    Option(
-        "--health-start-interval", DURATION, "The same while it starts (5s)", "Healthcheck.StartInterval", nanoseconds
+        "--health-cmd",
+        "COMMAND",
+        "Command to run to check health",
+        "Healthcheck.Test",
+        lambda line: ["CMD-SHELL", line],
     ),
     Option(
-        "--health-start-period", DURATION, "Time in which failures do not count", "Healthcheck.StartPeriod", nanoseconds
+        "--health-http",
+        "PORT/PATH",
+        "HTTP endpoint to request to check health",
+        "Healthcheck.Test",
+        lambda page: ["HTTP", page],
     ),
-    Option("--health-timeout", DURATION, "Longest time a check may take (30s)", "Healthcheck.Timeout", nanoseconds),
-    Option("--no-healthcheck", "", "Ignore the HEALTHCHECK of the image"),
+    Option(
+        "--health-tcp",
+        "PORT",
+        "TCP port that must be open for the health check to pass",
+        "Healthcheck.Test",
+        lambda port: ["TCP", port],
+    ),
+    Option("--health-interval", DURATION, "Time between checks (default 30s)", "Healthcheck.Interval", nanoseconds),
+    Option(
+        "--health-retries", COUNT, "Consecutive failures needed to report unhealthy (default 3)", "Healthcheck.Retries"
+    ),
+    Option(
+        "--health-start-interval",
+        DURATION,
+        "Time between checks during the start period (default 5s)",
+        "Healthcheck.StartInterval",
+        nanoseconds,
+    ),
+    Option(
+        "--health-start-period",
+        DURATION,
+        "Start period in which failures do not count",
+        "Healthcheck.StartPeriod",
+        nanoseconds,
+    ),
+    Option(
+        "--health-timeout",
+        DURATION,
+        "Maximum time to allow one check to run (default 30s)",
+        "Healthcheck.Timeout",
+        nanoseconds,
+    ),
+    Option("--no-healthcheck", "", "Disable any container-specified HEALTHCHECK"),
 )
 
 _NETWORK: Final = (
-    Option("--add-host", "NAME:ADDRESS...", "A host that is known by name", "HostConfig.ExtraHosts"),
-    Option("--dns", "ADDRESS...", "A name server", "HostConfig.Dns"),
-    Option("--dns-opt --dns-option", "OPTION...", "An option of the resolver", "HostConfig.DnsOptions"),
-    Option("--dns-search", "DOMAIN...", "A search domain", "HostConfig.DnsSearch"),
-    Option("--domainname", "NAME", "Its domain", "Domainname"),
-    Option("--expose", "PORT[-PORT]...", "A port that -P publishes besides the image's"),
-    Option("-h --hostname", "NAME", "Its host name (the beginning of its id)", "Hostname"),
-    Option("--ip", "ADDRESS", "Its IPv4 address on the first network"),
-    Option("--ip6", "ADDRESS", "Its IPv6 address there"),
-    Option("--link", "CONTAINER[:ALIAS]...", "Know another container by a name", "HostConfig.Links"),
-    Option("--mac-address", "ADDRESS", "Its hardware address there"),
-    Option("--net --network", "NETWORK...", "A network to be on; or host, none, container:NAME (bridge)"),
-    Option("--net-alias --network-alias", "NAME...", "Another name of it on the first network"),
-    Option("-p --publish", "[[ADDRESS:]PORT:]PORT[/udp]...", "Lead a port of the node to one of it"),
-    Option("-P --publish-all", "", "Lead a free port to each exposed one", "HostConfig.PublishAllPorts"),
+    Option("--add-host", "NAME:ADDRESS...", "Add a custom host-to-IP mapping", "HostConfig.ExtraHosts"),
+    Option("--dns", "ADDRESS...", "Set custom DNS servers", "HostConfig.Dns"),
+    Option("--dns-opt --dns-option", "OPTION...", "Set DNS options", "HostConfig.DnsOptions"),
+    Option("--dns-search", "DOMAIN...", "Set custom DNS search domains", "HostConfig.DnsSearch"),
+    Option("--domainname", "NAME", "Container domain name", "Domainname"),
+    Option("--expose", "PORT[-PORT]...", "Expose a port or a range of ports, in addition to the image's, for -P"),
+    Option("-h --hostname", "NAME", "Container host name (default: the start of its ID)", "Hostname"),
+    Option("--ip", "ADDRESS", "IPv4 address on the first network"),
+    Option("--ip6", "ADDRESS", "IPv6 address on the first network"),
+    Option("--link", "CONTAINER[:ALIAS]...", "Add a link to another container", "HostConfig.Links"),
+    Option("--mac-address", "ADDRESS", "MAC address on the first network"),
+    Option("--net --network", "NETWORK...", "Connect to a network; or host, none, container:NAME (default bridge)"),
+    Option("--net-alias --network-alias", "NAME...", "Add a network-scoped alias on the first network"),
+    Option("-p --publish", "[[ADDRESS:]PORT:]PORT[/udp]...", "Publish a container's ports to the host"),
+    Option("-P --publish-all", "", "Publish all exposed ports to free host ports", "HostConfig.PublishAllPorts"),
 )
 
 _FILES: Final = (
-    Option("--mount", "type=TYPE,source=SOURCE,target=PATH...", "Mount a volume, a directory or a tmpfs"),
-    Option("--read-only", "", "Let it write to its mounts alone", "HostConfig.ReadonlyRootfs"),
-    Option("--shm-size", BYTES, "Size of /dev/shm (64m)", "HostConfig.ShmSize"),
-    Option("--tmpfs", "PATH[:OPTIONS]...", "Mount a tmpfs"),
-    Option("-v --volume", "[SOURCE:]PATH[:ro]...", "Mount a volume, or a directory of the node"),
-    Option("--volume-driver", "NAME", "The driver of those volumes (local)", "HostConfig.VolumeDriver"),
-    Option("--volumes-from", "CONTAINER[:ro]...", "Mount what another container has", "HostConfig.VolumesFrom"),
+    Option(
+        "--mount",
+        "type=TYPE,source=SOURCE,target=PATH...",
+        "Attach a filesystem mount: a volume, a bind mount or a tmpfs",
+    ),
+    Option("--read-only", "", "Mount the container's root filesystem as read only", "HostConfig.ReadonlyRootfs"),
+    Option("--shm-size", BYTES, "Size of /dev/shm (default 64m)", "HostConfig.ShmSize"),
+    Option("--tmpfs", "PATH[:OPTIONS]...", "Mount a tmpfs directory"),
+    Option("-v --volume", "[SOURCE:]PATH[:ro]...", "Mount a volume, or bind mount a host directory"),
+    Option("--volume-driver", "NAME", "Volume driver for those volumes (default local)", "HostConfig.VolumeDriver"),
+    Option(
+        "--volumes-from", "CONTAINER[:ro]...", "Mount volumes from the specified container", "HostConfig.VolumesFrom"
+    ),
 )
 
 _CONFINEMENT: Final = (
-    Option("--blkio-weight-device", "DEVICE:WEIGHT...", "Share of one disk's time"),
-    Option("--cap-add", "NAME...", "Give it a capability", "HostConfig.CapAdd"),
-    Option("--cap-drop", "NAME...", "Take a capability away", "HostConfig.CapDrop"),
-    Option("--cgroup-parent", "PATH", "The cgroup that its own lies in", "HostConfig.CgroupParent"),
-    Option("--cgroupns", "host|private", "Its cgroup namespace", "HostConfig.CgroupnsMode"),
-    Option("--device", "DEVICE[:PATH][:rwm]...", "Give it a device of the node"),
-    Option("--device-cgroup-rule", "RULE...", "Let it use devices, as in 'c 42:* rmw'", "HostConfig.DeviceCgroupRules"),
-    Option("--device-read-bps", "DEVICE:BYTES...", "What it may read of a disk in a second"),
-    Option("--device-read-iops", "DEVICE:COUNT...", "How often it may read"),
-    Option("--device-write-bps", "DEVICE:BYTES...", "What it may write to a disk in a second"),
-    Option("--device-write-iops", "DEVICE:COUNT...", "How often it may write"),
-    Option("--gpus", "all|COUNT|device=ID...", "Give it GPUs"),
-    Option("--ipc", "MODE", "host, none, shareable or container:NAME (private)", "HostConfig.IpcMode"),
-    Option("--memory-swappiness", WHOLE, "How readily its memory is swapped, 0 to 100", "HostConfig.MemorySwappiness"),
-    Option("--oom-kill-disable", "", "Let it wait for memory instead of being killed", "HostConfig.OomKillDisable"),
-    Option("--oom-score-adj", WHOLE, "How readily it is killed for memory, -1000 to 1000", "HostConfig.OomScoreAdj"),
-    Option("--pid", "MODE", "Share processes with the host, or with container:NAME", "HostConfig.PidMode"),
-    Option("--privileged", "", "Give it all rights and all devices of the node", "HostConfig.Privileged"),
-    Option("--runtime", "NAME", "runc, which means this node's own", "HostConfig.Runtime"),
-    Option("--security-opt", "OPTION...", "no-new-privileges, seccomp=FILE, apparmor=NAME, systempaths=unconfined"),
-    Option("--sysctl", "NAME=VALUE...", "A kernel setting of its own", "HostConfig.Sysctls", parse_labels),
-    Option("--ulimit", "NAME=SOFT[:HARD]...", "A limit of each process"),
-    Option("--userns", "host", "Its user namespace, which is the node's", "HostConfig.UsernsMode"),
-    Option("--uts", "host", "Share the node's host name", "HostConfig.UTSMode"),
+    Option("--blkio-weight-device", "DEVICE:WEIGHT...", "Block IO relative weight for one device"),
+    Option("--cap-add", "NAME...", "Add Linux capabilities", "HostConfig.CapAdd"),
+    Option("--cap-drop", "NAME...", "Drop Linux capabilities", "HostConfig.CapDrop"),
+    Option("--cgroup-parent", "PATH", "Parent cgroup for the container", "HostConfig.CgroupParent"),
+    Option("--cgroupns", "host|private", "Cgroup namespace to use", "HostConfig.CgroupnsMode"),
+    Option("--device", "DEVICE[:PATH][:rwm]...", "Add a host device to the container"),
+    Option(
+        "--device-cgroup-rule",
+        "RULE...",
+        "Add a rule to the cgroup allowed devices list, as in 'c 42:* rmw'",
+        "HostConfig.DeviceCgroupRules",
+    ),
+    Option("--device-read-bps", "DEVICE:BYTES...", "Limit read rate from a device, in bytes per second"),
+    Option("--device-read-iops", "DEVICE:COUNT...", "Limit read rate from a device, in IO per second"),
+    Option("--device-write-bps", "DEVICE:BYTES...", "Limit write rate to a device, in bytes per second"),
+    Option("--device-write-iops", "DEVICE:COUNT...", "Limit write rate to a device, in IO per second"),
+    Option("--gpus", "all|COUNT|device=ID...", "GPU devices to add to the container"),
+    Option(
+        "--ipc", "MODE", "IPC mode: host, none, shareable or container:NAME (default private)", "HostConfig.IpcMode"
+    ),
+    Option("--memory-swappiness", WHOLE, "Tune container memory swappiness (0 to 100)", "HostConfig.MemorySwappiness"),
+    Option("--oom-kill-disable", "", "Disable the OOM killer", "HostConfig.OomKillDisable"),
+    Option("--oom-score-adj", WHOLE, "Tune the host's OOM preferences (-1000 to 1000)", "HostConfig.OomScoreAdj"),
+    Option("--pid", "MODE", "PID namespace to use: host or container:NAME", "HostConfig.PidMode"),
+    Option(
+        "--privileged", "", "Give extended privileges and all host devices to this container", "HostConfig.Privileged"
+    ),
+    Option(
+        "--runtime", "NAME", "Runtime to use: only runc, which selects this node's own runtime", "HostConfig.Runtime"
+    ),
+    Option(
+        "--security-opt",
+        "OPTION...",
+        "Security options: no-new-privileges, seccomp=FILE, apparmor=NAME, systempaths=unconfined",
+    ),
+    Option("--sysctl", "NAME=VALUE...", "Sysctl options", "HostConfig.Sysctls", parse_labels),
+    Option("--ulimit", "NAME=SOFT[:HARD]...", "Ulimit options"),
+    Option("--userns", "host", "User namespace to use: only the host's", "HostConfig.UsernsMode"),
+    Option("--uts", "host", "UTS namespace to use: host shares the node's hostname", "HostConfig.UTSMode"),
 )
 
 CREATION: Final = (*_PROCESS, *_NETWORK, *_FILES, *_HEALTH, *LIMITS, *_CONFINEMENT)
@@ -170,7 +239,7 @@ def with_options(options: Sequence[Option], more: Sequence[Decorator] = ()) -> D
 
 
 def members_of(options: Iterable[Option], flags: Mapping[str, Any]) -> Json:
-    """Return the body as far as options that are one member say it. Raises InvalidArgument."""
+    """Return the part of the body that comes from options with a `field`. Raises InvalidArgument."""
     body: Json = {"HostConfig": {}}
     for option in options:
         value = flags[option.key]

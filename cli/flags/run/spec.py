@@ -1,4 +1,4 @@
-"""Put a new container together, of all flags: here are those that are more than one member of the body (pure)."""
+"""Build a standalone container's spec from all flags, including those that set several body fields (pure)."""
 
 import posixpath
 from collections.abc import Callable, Mapping, Sequence
@@ -35,7 +35,7 @@ _RATES: Final = {
 
 
 class Caller(Struct, frozen=True):
-    """Where the command was typed: what flags take from there."""
+    """The context in which the command was run: environment, working directory, files and terminal."""
 
     environment: Mapping[str, str]
     directory: str
@@ -44,7 +44,7 @@ class Caller(Struct, frozen=True):
 
 
 def new_container(flags: Flags, image: str, command: Sequence[str], caller: Caller) -> tuple[OwnSpec, list[str]]:
-    """Return the container that is asked for, and warnings. Raises InvalidArgument, and what reading a file does."""
+    """Return the requested container's spec, and warnings. Raises InvalidArgument; file read errors propagate."""
     body = Members(_body(flags, image, command, caller))
     spec, warnings = read_creation(body, name=flags["name"] or "", version=_VERSION)
     more = [
@@ -90,7 +90,7 @@ def update_body(flags: Flags) -> Json:
 
 
 def attached_streams(flags: Flags) -> frozenset[str]:
-    """Return which of the container's streams are ours while `run` waits for it."""
+    """Return the container's streams that `run` attaches to."""
     named = frozenset(name.lower() for name in flags["attach"])
     if unknown := sorted(named.difference(STREAMS)):
         raise InvalidArgument(f'--attach "{unknown[0]}" is no stream', remedy="Write stdin, stdout or stderr.")
@@ -114,7 +114,7 @@ def _mounts(flags: Flags, caller: Caller) -> Json:
 
 
 def _from_here(source: str, caller: Caller) -> str:
-    """What begins with a dot is a directory, since no volume's name does."""
+    """A source that starts with a dot is a relative path, since no volume name does."""
     return posixpath.normpath(posixpath.join(caller.directory, source)) if source.startswith(".") else source
 
 
