@@ -29,7 +29,7 @@ def surroundings_problems(spec: ContainerSpec) -> Iterator[Problem]:
     """Yield what is wrong with a container's DNS settings, extra hosts, sysctls, ulimits, OOM score and groups."""
     for server in spec.dns_servers:
         if not _is_address(server):
-            yield Problem(f"name server {server!r} is no address", "Give the IP address of a DNS server.")
+            yield Problem(f"DNS server {server!r} is not an IP address", "Give the IP address of a DNS server.")
     for domain in spec.dns_search:
         if domain != "." and not _NAME.fullmatch(domain):
             yield Problem(f"search domain {domain!r} is no domain", "Use letters, digits, dashes and dots.")

@@ -1,6 +1,6 @@
-"""How far a container is shut in, and how the kernel shares the machine with it: Docker's `HostConfig`.
+"""A container's isolation settings and cgroup tuning, as in Docker's `HostConfig`.
 
-Tasks and containers of one's own have the same records. Each member's default means "as any container".
+Tasks and standalone containers use the same records. Each field's default gives an ordinary container.
 """
 
 from collections.abc import Mapping
@@ -10,12 +10,12 @@ from pyswarm.proto.model.strict import Struct
 
 OF_THE_NODE: Final = "host"
 OF_CONTAINER: Final = "container:"
-"""A namespace is the node's, or with this before an id that container's. Without a word it is the container's own."""
+"""Namespace modes: the host's, or with this prefix and an id another container's. Empty means a private one."""
 
 UNCONFINED: Final = "unconfined"
 
 GPU: Final = "gpu"
-"""The capability that a request for GPUs has, and the kind of generic resource that they are dealt out as."""
+"""The capability of a GPU request, and the kind of generic resource as which GPUs are assigned."""
 CDI: Final = "cdi"
 """The driver of a request whose `ids` are names of the Container Device Interface: `vendor.com/class=name`."""
 ALL_DEVICES: Final = -1
@@ -26,11 +26,11 @@ MASKED_PATHS: Final = (
     "/sys/devices/virtual/powercap",
 )  # fmt: skip
 READONLY_PATHS: Final = ("/proc/bus", "/proc/fs", "/proc/irq", "/proc/sys", "/proc/sysrq-trigger")
-"""What a container does not see, and cannot write, unless it has `own_paths`: Docker's."""
+"""Docker's default masked and read-only paths, which apply unless a container sets `own_paths`."""
 
 
 class Device(Struct, frozen=True, omit_defaults=True, gc=False):
-    """A device of the node, or a directory of them. No `target` is `source`; no `permissions` are "rwm"."""
+    """A host device, or a directory of devices. `target` defaults to `source`, and `permissions` to "rwm"."""
 
     source: str = ""
     target: str = ""
@@ -48,9 +48,11 @@ class DeviceRequest(Struct, frozen=True, omit_defaults=True, gc=False):
 
 
 class Confinement(Struct, frozen=True, omit_defaults=True, gc=False):
-    """`device_rules` are lines of the devices cgroup ("c 42:* rmw"). `seccomp` is UNCONFINED or a profile as JSON,
-    `apparmor` UNCONFINED or a profile's name. With `own_paths` the two lists of paths stand in the place of the usual
-    ones, also when they are empty.
+    """A container's isolation settings.
+
+    `device_rules` are lines of the devices cgroup ("c 42:* rmw"). `seccomp` is UNCONFINED or a profile as JSON,
+    `apparmor` UNCONFINED or a profile's name. With `own_paths`, the two path lists replace the defaults, even when they
+    are empty.
     """
 
     privileged: bool = False
@@ -70,7 +72,7 @@ class Confinement(Struct, frozen=True, omit_defaults=True, gc=False):
 
 
 class DeviceLimits(Struct, frozen=True, omit_defaults=True, gc=False):
-    """What a container gets of one block device of the node. Rates are for a second."""
+    """A container's limits on one block device. Rates are per second."""
 
     path: str = ""
     weight: int = 0
@@ -99,7 +101,7 @@ class Tuning(Struct, frozen=True, omit_defaults=True, gc=False):
 
 
 class Allowance(Struct, frozen=True, omit_defaults=True, gc=False):
-    """What a node lets services have: the section `[services]` of its config.toml, which says what each member is."""
+    """The node policy for services: the section `[services]` of config.toml, which documents each field."""
 
     privileged: bool = False
     devices: tuple[str, ...] = ()

@@ -1,14 +1,14 @@
-"""What nodes are told of networks and of the routing mesh: all of one at first, then what has changed.
+"""The state of networks and of the routing mesh as managers send it to nodes: a full copy first, then deltas.
 
-A node computes its routes, rules and names from these alone. Whatever is told again replaces what was told of the same
-thing before.
+A node computes its routes, firewall rules and DNS records from these alone. An entry that is sent again replaces the
+earlier one.
 """
 
 from pyswarm.proto.model.strict import Struct
 
 
 class OwnPlace(Struct, frozen=True, omit_defaults=True, gc=False):
-    """What a node is in the cluster's data path. `is_entry`: it takes connections for the published ports of others."""
+    """A node's own role in the data path. `is_entry`: it accepts ingress connections for tasks on other nodes."""
 
     number: int = 0
     port: int = 0
@@ -16,9 +16,9 @@ class OwnPlace(Struct, frozen=True, omit_defaults=True, gc=False):
 
 
 class Peer(Struct, frozen=True, omit_defaults=True, gc=False):
-    """A node that packets are exchanged with, known by its number. The node that is told may be among them.
+    """A node that exchanges packets with this one, identified by number. The list may include the receiver.
 
-    `is_down` is said in the mesh alone, where a node that is lost stays a peer.
+    `is_down` is set only in the mesh, where a lost node stays a peer.
     """
 
     number: int = 0
@@ -30,10 +30,10 @@ class Peer(Struct, frozen=True, omit_defaults=True, gc=False):
 
 
 class NetworkSettings(Struct, frozen=True, omit_defaults=True, gc=False):
-    """What never changes of a network. `mtu` 0 is as much as the nodes' links take.
+    """A network's immutable settings. `mtu` 0 means as much as the nodes' links allow.
 
-    With `subnet6`, whatever has an IPv4 address has the IPv6 address that lies as far from the beginning of its subnet
-    (codec/network_address.py). `is_local`: containers meet only those of their own node.
+    With `subnet6`, every IPv4 address has an IPv6 address at the same offset in that subnet (codec/network_address.py).
+    `is_local`: containers reach only those on their own node.
     """
 
     name: str = ""
@@ -47,11 +47,11 @@ class NetworkSettings(Struct, frozen=True, omit_defaults=True, gc=False):
 
 
 class Endpoint(Struct, frozen=True, omit_defaults=True, gc=False):
-    """A container's place on a network, known by its address: there from when it has a node until it has ended.
+    """A container's endpoint on a network, identified by its address. It exists from assignment until exit.
 
-    `name` is the container's, `aliases` are further names of this one container, as its host name. Only one that
-    `is_serving` gets connections through its service's names and address. One without a `service_id` was connected by
-    hand (`Attachment`).
+    `name` is the container's, and `aliases` are further names of this one container, such as its host name. Only an
+    endpoint that `is_serving` gets connections through its service's names and virtual IP. One without a `service_id`
+    was connected manually (`Attachment`).
     """
 
     address: str = ""
@@ -74,9 +74,9 @@ class NetworkService(Struct, frozen=True, omit_defaults=True, gc=False):
 
 
 class NetworkNews(Struct, frozen=True, omit_defaults=True, gc=False):
-    """With `settings` it is all there is of the network, else what has changed. `peers` have endpoints on it.
+    """An update of a network: the full state if `settings` is set, otherwise a delta. `peers` have endpoints on it.
 
-    `serving` and `leaving` are the addresses of endpoints that were told before, and have begun or ceased to serve.
+    `serving` and `leaving` are the addresses of known endpoints that have started or stopped serving.
     """
 
     id: str = ""
@@ -92,7 +92,7 @@ class NetworkNews(Struct, frozen=True, omit_defaults=True, gc=False):
 
 
 class Share(Struct, frozen=True, omit_defaults=True, gc=False):
-    """How many tasks of one node serve a port that is published in ingress mode; none takes the share away.
+    """How many tasks of one node serve a port that is published in ingress mode; 0 removes the share.
 
     `has_ipv6`: their service is on a network with IPv6, so the port is published for IPv6 as well.
     """
@@ -105,7 +105,7 @@ class Share(Struct, frozen=True, omit_defaults=True, gc=False):
 
 
 class MeshNews(Struct, frozen=True, omit_defaults=True, gc=False):
-    """The routing mesh, whole or what has changed. `peers` are the nodes that are entries or have shares."""
+    """An update of the routing mesh, full or delta. `peers` are the nodes that are entries or have shares."""
 
     is_whole: bool = False
     shares: tuple[Share, ...] = ()

@@ -1,7 +1,7 @@
-"""Networks as people ask for them, and what a node says of its way to the others.
+"""Network specs, and the data path that a node reports.
 
-The stored `Network` is in objects.py; what nodes are told of one is in network_views.py. Addresses and subnets are text
-in their usual short form ("10.0.16.5", "10.0.16.0/20", "fd3a:1::/64").
+The stored `Network` is in objects.py, and the updates that nodes receive are in network_views.py. Addresses and subnets
+are text in their standard short form ("10.0.16.5", "10.0.16.0/20", "fd3a:1::/64").
 """
 
 from collections.abc import Mapping
@@ -24,11 +24,11 @@ MTU_OPTION: Final = "com.docker.network.driver.mtu"
 DEFAULT_ADDRESS_POOLS: Final = ("10.0.0.0/8",)
 DEFAULT_SUBNET_SIZE: Final = 20
 DEFAULT_DATA_PATH_PORT: Final = 4789
-"""What holds where the cluster's spec says nothing. The size is the length of a prefix."""
+"""The defaults for the cluster's spec. The size is a prefix length."""
 
 
 class Subnet(Struct, frozen=True, omit_defaults=True, gc=False):
-    """Addresses are handed out of `ip_range`, or else of all of it; never the gateway's or an auxiliary one."""
+    """Addresses are allocated from `ip_range`, or else the whole subnet, except the gateway and auxiliary addresses."""
 
     subnet: str = ""
     ip_range: str = ""
@@ -71,17 +71,17 @@ class NetworkReference(Struct, frozen=True, omit_defaults=True, gc=False):
 
 
 class VirtualAddress(Struct, frozen=True, omit_defaults=True, gc=False):
-    """The IPv4 address that stands for all tasks of a service on one network."""
+    """A service's virtual IP (IPv4) on one network."""
 
     network_id: str = ""
     address: str = ""
 
 
 class DataPath(Struct, frozen=True, omit_defaults=True, gc=False):
-    """Where other nodes send a node the packets of its containers, and what it can do with them.
+    """The address to which other nodes send this node's container traffic, and what its network stack supports.
 
-    `mtu` is of the link that has `address`. `routed` are IPv4 networks that the machine has routes to. `public_key` is
-    WireGuard's, in base64; a node without one cannot encrypt. `lacks` says in words why `has_overlay` is not set.
+    `mtu` is that of the link with `address`. `routed` are IPv4 networks that the machine has routes to. `public_key` is
+    WireGuard's, in base64; a node without one cannot encrypt. `lacks` explains why `has_overlay` is not set.
     """
 
     address: str = ""
@@ -94,7 +94,7 @@ class DataPath(Struct, frozen=True, omit_defaults=True, gc=False):
 
 
 class NetworkTrouble(Struct, frozen=True, omit_defaults=True, gc=False):
-    """Something that keeps packets from their way, as one node sees it, and what helps."""
+    """A network problem that one node has detected, with its remedy."""
 
     what: str = ""
     remedy: str = ""

@@ -53,10 +53,10 @@ class JobStatus(Struct, frozen=True, omit_defaults=True, gc=False):
 
 
 class CronStatus(Struct, frozen=True, omit_defaults=True, gc=False):
-    """How far a schedule has been followed: what was dealt with once is never dealt with again, whoever leads.
+    """A cron schedule's progress, stored so that no run time is handled twice, even after a leader change.
 
-    `since` is when it began to count, `last_at` the last of its moments that was dealt with (seconds since the epoch),
-    `forced` the last run by hand, `message` why the last moment went without a run.
+    `since` is when the schedule took effect, `last_at` the last run time that was handled (seconds since the epoch),
+    `forced` the last manual run, and `message` why the last run time was skipped.
     """
 
     since: float = 0.0
@@ -66,21 +66,21 @@ class CronStatus(Struct, frozen=True, omit_defaults=True, gc=False):
 
 
 class Hold(Struct, frozen=True, omit_defaults=True, gc=False):
-    """Why a service has not started yet; with a `remedy` it does not start before somebody does something."""
+    """Why a service has not started yet. If `remedy` is set, it will not start until the user acts."""
 
     why: str = ""
     remedy: str = ""
 
 
 AS_SENT_BYTES_MAX = 8 * 1024
-"""Of an `AsSent`: so much is left in an entry beside the largest service."""
+"""The size limit of an `AsSent`: the space left in a Raft entry beside the largest service."""
 
 
 class AsSent(Struct, frozen=True, omit_defaults=True, gc=False):
-    """How the request of Docker's API that last wrote a service differed from its spec, to be given back so
-    (codec/docker/cluster/docker_form.py). It counts while the spec has this hash. Managers only keep it.
+    """How the Docker API request that last wrote a service differed from its spec, so that it can be echoed.
 
-    `left_out` has a bit for each default that was not sent; `kept` is JSON with the members that have no effect.
+    See codec/docker/cluster/docker_form.py. It applies while the spec has this hash, and managers only store it.
+    `left_out` has a bit for each default that was not sent; `kept` is JSON with the fields that have no effect.
     """
 
     spec_hash: bytes = b""
@@ -163,23 +163,24 @@ class TaskStatus(Struct, frozen=True, omit_defaults=True, gc=False):
 
 
 class Move(Struct, frozen=True, omit_defaults=True, gc=False):
-    """That a task shall be moved elsewhere, why, and since when (seconds since the epoch)."""
+    """A request to move a task to another node, with the reason and its time (seconds since the epoch)."""
 
     why: str = ""
     since: float = 0.0
 
 
 class Task(Struct, frozen=True, omit_defaults=True, gc=False, tag="task"):
-    """One attempt to run one container. Never restarted, bound to one node for life.
+    """One attempt to run one container. Never restarted, and bound to one node.
 
-    `slot` is the replica number from 1 (0 for a global service, whose slot is the node). `desired_state` (COMPLETE
-    for a job's task, else RUNNING, until it is told to stop) is written by managers only, `status` after ASSIGNED by
-    the agent only; both only grow.
-    A replacement waits with desired state READY until `start_after` (seconds since the epoch). `why` is the decision
-    that made the task, `stop_why` the one that it shall stop. `attempt` counts the tasks that its slot had before it:
-    which one is newer does not depend on clocks, for they are set right, and managers' differ.
+    `slot` is the replica number from 1 (0 for a global service, whose slot is the node). Only managers write
+    `desired_state` (COMPLETE for a job's task, else RUNNING, until it is asked to stop), and only the agent writes
+    `status` after ASSIGNED. Both only increase.
 
-    `addresses` come with its node: one on each stored network of its revision, in their order.
+    A replacement waits with desired state READY until `start_after` (seconds since the epoch). `why` is the reason for
+    which the task was created, and `stop_why` the reason for stopping it. `attempt` counts the slot's earlier tasks, so
+    that their order does not depend on clocks, which get adjusted and differ between managers.
+
+    `addresses` are assigned with the node: one on each stored network of its revision, in their order.
     """
 
     id: str
@@ -221,7 +222,7 @@ class Task(Struct, frozen=True, omit_defaults=True, gc=False, tag="task"):
 
 
 class NodeDescription(Struct, frozen=True, omit_defaults=True, gc=False):
-    """What the agent says of its machine; untrusted except for what the certificate proves."""
+    """What the agent reports about its machine; untrusted except for what the certificate proves."""
 
     hostname: str = ""
     platform: Platform = Platform()
@@ -230,7 +231,7 @@ class NodeDescription(Struct, frozen=True, omit_defaults=True, gc=False):
     engine_labels: Mapping[str, str] = {}
     data_path: DataPath | None = None
     allowance: Allowance | None = None
-    """None: an agent from before allowances."""
+    """The node policy for services; None for an agent that predates it."""
     allocatable: Resources | None = None
     """The part of `resources` that tasks may reserve; None if the agent holds nothing back for the system."""
     features: tuple[str, ...] = ()
@@ -264,15 +265,15 @@ class ManagerStatus(Struct, frozen=True, omit_defaults=True, gc=False):
 
 
 class Node(Struct, frozen=True, omit_defaults=True, gc=False, tag="node"):
-    """`spec.role` is the wish, `role` what the certificate says today.
+    """`spec.role` is the desired role, and `role` the one in the current certificate.
 
-    `promotions` counts how often the node became a manager since it joined: a node that hears nothing of a demotion,
-    because it was taken back at once, knows by it that the manager it runs is not a member any more.
+    `promotions` counts how often the node became a manager since it joined. A node that missed a demotion, because it
+    was promoted again at once, sees from it that its manager is no longer a Raft member.
 
-    `agent_certificate_since` and `manager_certificate_since`: certificates of the node that were issued before are not
-    renewed once they have expired, because it has used newer ones.
+    `agent_certificate_since` and `manager_certificate_since`: expired certificates issued before these times are not
+    renewed, because the node has used newer ones.
 
-    `number` stands for the node in the data path: small, from 1, and no other node's.
+    `number` identifies the node in the data path: small, from 1, and unique.
     """
 
     id: str
@@ -306,11 +307,13 @@ class RootCA(Struct, frozen=True, omit_defaults=True, gc=False):
 
 
 class Cluster(Struct, frozen=True, omit_defaults=True, gc=False, tag="cluster"):
-    """The one object about the whole. `blacklist` maps removed node ids to when their certificates have expired.
-    `older_certificates_until` is when those have that were issued before their validity was shortened.
+    """The cluster singleton.
 
-    `unlock_key` wraps what opens the managers' state, b"" while they are not locked; like the root CA's key it lives
-    only in the replicated store. `format` is what all managers can read (manager/store/formats.py).
+    `blacklist` maps removed node ids to the expiry of their certificates. `older_certificates_until` is the expiry of
+    certificates that were issued before the validity period was shortened.
+
+    `unlock_key` wraps the key of the managers' state, and is b"" without autolock. Like the root CA's key, it exists
+    only in the replicated store. `format` is the store format that all managers can read (manager/store/formats.py).
     """
 
     id: str
@@ -326,7 +329,7 @@ class Cluster(Struct, frozen=True, omit_defaults=True, gc=False, tag="cluster"):
 
 
 class Secret(Struct, frozen=True, omit_defaults=True, gc=False, tag="secret"):
-    """What it holds never changes: a new content is a new secret."""
+    """Its data is immutable: new content is a new secret."""
 
     id: str
     version: int = 0
@@ -336,7 +339,7 @@ class Secret(Struct, frozen=True, omit_defaults=True, gc=False, tag="secret"):
 
 
 class Config(Struct, frozen=True, omit_defaults=True, gc=False, tag="config"):
-    """As a secret, but readable by whoever may read the API."""
+    """Like a secret, but readable by any client that may read the API."""
 
     id: str
     version: int = 0
@@ -346,9 +349,9 @@ class Config(Struct, frozen=True, omit_defaults=True, gc=False, tag="config"):
 
 
 class Stack(Struct, frozen=True, omit_defaults=True, gc=False, tag="stack"):
-    """What a stack was deployed as, and before that: its id is its name. Which services it has, their labels say.
+    """A stack's current and previous deployment. Its id is its name, and service labels define its membership.
 
-    `deploys` counts: there is something before from the second on.
+    `deploys` counts deployments; a previous one exists from the second on.
     """
 
     id: str
@@ -363,10 +366,10 @@ class Stack(Struct, frozen=True, omit_defaults=True, gc=False, tag="stack"):
 
 
 class VolumeHome(Struct, frozen=True, omit_defaults=True, gc=False, tag="home"):
-    """Where the data of a service's slot is: the node on which its task with these volumes ran last.
+    """The volume location of a service's slot: the node on which its task with these volumes last ran.
 
-    It outlives the tasks and the service itself, so that one of the same name finds its data again. `hostname` is what
-    the node was called, in case it is gone.
+    It outlives the tasks and the service, so that a service of the same name finds its data again. `hostname` names the
+    node in case it is gone.
     """
 
     id: str
@@ -395,7 +398,7 @@ class Network(Struct, frozen=True, omit_defaults=True, gc=False, tag="network"):
 
 
 class Attachment(Struct, frozen=True, omit_defaults=True, gc=False, tag="attachment"):
-    """A container's place on a network that it was connected to by hand. It goes with the container, or its node."""
+    """A manually connected container's endpoint on a network. It is removed with the container or its node."""
 
     id: str
     version: int = 0
@@ -410,10 +413,10 @@ class Attachment(Struct, frozen=True, omit_defaults=True, gc=False, tag="attachm
 
 
 class ClusterImage(Struct, frozen=True, omit_defaults=True, gc=False, tag="image"):
-    """An image that nodes keep for the cluster, which so needs no registry for it. Its id is NAME:TAG@DIGEST.
+    """An image that nodes store for the cluster, so that it needs no registry. Its id is NAME:TAG@DIGEST.
 
-    `holders` are those of its `keepers` that have said that they have it. `former_since`: its name stands for another
-    image since then, and this one stays while a service needs it.
+    `keepers` are the nodes assigned to store it, and `holders` those that have confirmed it. `former_since` is when its
+    name moved to another image; this one stays while a service needs it.
     """
 
     id: str

@@ -1,4 +1,4 @@
-"""Containers of one's own: those that somebody runs on one node, without a service. Its worker keeps them.
+"""Standalone containers: those that a user runs on one node, without a service. The node's worker manages them.
 
 Field names equal those of `proto/v1/local.proto`. Flags of `pyswarm run` and Docker's JSON become the same `OwnSpec`.
 """
@@ -35,9 +35,9 @@ class PortBinding(Struct, frozen=True, omit_defaults=True, gc=False):
 
 
 class OwnEndpoint(Struct, frozen=True, omit_defaults=True, gc=False):
-    """A container's wish to be on a network, named by name or id. Addresses are chosen where they are empty.
+    """A requested attachment to a network, given by name or id. Empty addresses are allocated.
 
-    `links` are "container:alias": a name that this container alone has for another.
+    `links` are "container:alias": a name that only this container has for another.
     """
 
     network: str = ""
@@ -50,12 +50,12 @@ class OwnEndpoint(Struct, frozen=True, omit_defaults=True, gc=False):
 
 
 class OwnSpec(Struct, frozen=True, omit_defaults=True, gc=False):
-    """What was asked for. Without a `name` the worker makes one up.
+    """The spec of a standalone container. Without a `name`, the worker generates one.
 
-    The first of `endpoints` is eth0; without any the container is on `bridge`. One whose network is `host`, `none` or
-    "container:NAME" is the only one. `exposed_ports` ("80/tcp") are besides the image's; with `publish_all` each gets a
-    free port. `no_entrypoint` does without the image's. `volumes_from` are "CONTAINER[:ro|rw]". `as_sent` is the body
-    of the Docker API's request, which that API gives back; the worker does not read it.
+    The first of `endpoints` is eth0; without any, the container is on `bridge`. An endpoint on `host`, `none` or
+    "container:NAME" must be the only one. `exposed_ports` ("80/tcp") add to the image's; with `publish_all` each gets a
+    free port. `no_entrypoint` drops the image's entrypoint. `volumes_from` are "CONTAINER[:ro|rw]". `as_sent` is the
+    body of the Docker API request, which that API echoes; the worker does not read it.
     """
 
     name: str = ""
@@ -78,8 +78,11 @@ class OwnSpec(Struct, frozen=True, omit_defaults=True, gc=False):
 
 
 class OwnLink(Struct, frozen=True, omit_defaults=True, gc=False):
-    """A container's place on a network. Addresses have the length of their prefix ("172.18.0.2/16"), gateways none;
-    both are empty while it does not run."""
+    """A container's actual endpoint on a network.
+
+    Addresses include their prefix length ("172.18.0.2/16"), gateways do not. Both are empty while the container is not
+    running.
+    """
 
     network_id: str = ""
     network_name: str = ""
@@ -92,10 +95,11 @@ class OwnLink(Struct, frozen=True, omit_defaults=True, gc=False):
 
 
 class OwnContainer(Struct, frozen=True, omit_defaults=True, gc=False):
-    """What the worker knows of it. The runtime knows the rest by the same `id`, which has 64 hexadecimal digits.
+    """The worker's record of a standalone container. The runtime has the rest under the same 64-digit `id`.
 
-    `spec` follows renames, updates and connections. `links` are in the order of its endpoints; `ports` are those that
-    are open now, as they were chosen. `is_restarting`: it has ended, and its policy will start it again.
+    `spec` follows renames, updates and network connects. `links` are in the order of its endpoints; `ports` are those
+    that are open now, with their chosen numbers. `is_restarting`: it has exited, and its restart policy will start it
+    again.
     """
 
     id: str = ""

@@ -5,7 +5,7 @@ from typing import Final
 from pyswarm.proto.model.strict import Struct
 
 PIDS_MAX: Final = 4_194_304
-"""More processes than that no kernel has, nor takes as a limit: as one it stands for "as many as there can be"."""
+"""The most processes that any kernel supports or accepts as a limit. As a limit, it means unlimited."""
 MEMORY_LIMIT_MIN_BYTES: Final = 6 * 1024**2
 """With less no container starts."""
 
@@ -16,7 +16,7 @@ class Platform(Struct, frozen=True, omit_defaults=True, gc=False):
 
 
 class GenericResource(Struct, frozen=True, omit_defaults=True, gc=False):
-    """`count` of a kind of thing, or with a `name` the one piece that is called so. A reservation only counts."""
+    """`count` units of a kind, or with a `name` one specific unit. A reservation only has a count."""
 
     kind: str
     count: int = 0
@@ -29,9 +29,9 @@ class Resources(Struct, frozen=True, omit_defaults=True, gc=False):
     pids: int = 0
     """A container with a limit of 0 has the runtime's own; see PIDS_MAX."""
     generic: tuple[GenericResource, ...] = ()
-    """Left out of the arithmetic: which pieces a task got is its own (scheduler/generic.py)."""
+    """Left out of the arithmetic: assigned units are tracked per task (scheduler/generic.py)."""
     swap_bytes: int = 0
-    """Of limits only: what a container may have on disk besides its memory; -1 for as much as there is."""
+    """For limits only: swap in addition to memory; -1 for unlimited."""
 
     def __add__(self, other: "Resources") -> "Resources":
         if other == NO_RESOURCES:

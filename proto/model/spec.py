@@ -27,8 +27,10 @@ from pyswarm.proto.model.strict import Struct
 
 
 class VolumeSpec(Struct, frozen=True, omit_defaults=True, gc=False):
-    """What a volume is on a node that does not have it yet. `options` say which file system it is, as in Docker
-    (`codec/volume_options.py`); without any it is a directory of the node."""
+    """How to create a volume on a node that lacks it.
+
+    `options` select the file system, as in Docker (`codec/volume_options.py`); without any, it is a local directory.
+    """
 
     driver: str = ""
     options: Mapping[str, str] = {}
@@ -51,7 +53,7 @@ class Mount(Struct, frozen=True, omit_defaults=True, gc=False):
     rslave: bool = False
     volume: VolumeSpec | None = None
     propagation: str = ""
-    """Of a directory, besides `rslave` and the usual rprivate: private, slave, shared or rshared."""
+    """For a bind mount, modes other than `rslave` and the default rprivate: private, slave, shared or rshared."""
     non_recursive: bool = False
     read_only_non_recursive: bool = False
     """What is mounted below the directory is left out; or it stays writable in a mount that is not."""
@@ -68,9 +70,9 @@ class Mount(Struct, frozen=True, omit_defaults=True, gc=False):
 class FileTarget(Struct, frozen=True, omit_defaults=True, gc=False):
     """Where a secret or config appears in a container: a path, or a name below the default directory.
 
-    A new version reaches tasks by a rolling update or, `in_place`, by replacing the file of those that run: one name
-    means the new file from one moment to the next. They are then sent `signal`, if there is one. The directory of such
-    a file holds nothing else but secrets and configs: what the image has there is hidden.
+    A new version reaches tasks by a rolling update or, with `in_place`, by atomically replacing the file in running
+    tasks, which are then sent `signal` if it is set. The directory of such a file holds only secrets and configs: the
+    image's content there is hidden.
     """
 
     name: str = ""
@@ -131,7 +133,7 @@ class Ulimit(Struct, frozen=True, omit_defaults=True, gc=False):
 
 
 HOST_GATEWAY = "host-gateway"
-"""What an extra host's address says for the node that the container is on."""
+"""The address of an extra host that stands for the container's node."""
 
 
 class ContainerSpec(Struct, frozen=True, omit_defaults=True, gc=False):
@@ -203,8 +205,10 @@ PRIORITY_MAX = 1000
 
 
 class Placement(Struct, frozen=True, omit_defaults=True, gc=False):
-    """`affinities` name services to be near to or away from (proto/codec/affinity.py). Of tasks that wait at the same
-    time, those of the highest `priority` choose first; nobody is moved for them.
+    """`affinities` name services to be near to or away from (proto/codec/affinity.py).
+
+    Among tasks that are pending at the same time, those with the highest `priority` are placed first. No running task
+    is preempted.
     """
 
     constraints: tuple[str, ...] = ()

@@ -14,7 +14,7 @@ class Role(IntEnum):
 
 
 class Availability(IntEnum):
-    """The operator's wish for a node."""
+    """The availability that the operator has set for a node."""
 
     UNSET = 0
     ACTIVE = 1
@@ -23,7 +23,7 @@ class Availability(IntEnum):
 
 
 class NodeState(IntEnum):
-    """What the dispatcher observes. DISCONNECTED is a graceful goodbye, DOWN is silence."""
+    """What the dispatcher observes. DISCONNECTED is a graceful shutdown, DOWN a heartbeat timeout."""
 
     UNSET = 0
     UNKNOWN = 1
@@ -123,7 +123,7 @@ class MountType(IntEnum):
 
 
 class TaskState(IntEnum):
-    """A task's life. The number is the rank; REMOVE is a desired state only."""
+    """A task's lifecycle. The number is the rank; REMOVE is a desired state only."""
 
     NEW = 0
     PENDING = 64

@@ -1,7 +1,7 @@
-"""What all records of the object model are made of."""
+"""The base class of all model records, which rejects unknown fields."""
 
 import msgspec
 
 
 class Struct(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """A record that is only read whole: what a newer version has added to it must not get lost unnoticed."""
+    """Decoding fails on an unknown field, so that data added by a newer version is never dropped silently."""

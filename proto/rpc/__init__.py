@@ -1,12 +1,13 @@
-"""The edge of gRPC: channels, servers, TLS, interceptors (deadline, caller identity, access, error mapping).
+"""The gRPC transport: channels, servers, TLS, and interceptors (deadline, caller identity, access, error mapping).
 
-`tls` makes credentials from a node's certificates; `server` builds the three doors of a daemon; `access` reads who may
-call what from the proto files; `forward` brings calls to the leader; `client` opens channels, whose calls `calls` turns
-back into `SwarmError`s; `core_calls` works round faults of gRPC's own calls. What a call means does not belong here.
+`tls` builds credentials from a node's certificates. `server` builds a daemon's three kinds of listener. `access` reads
+the authorization rules from the proto files. `forward` forwards calls to the leader. `client` opens channels, and
+`calls` turns their failures back into `SwarmError`s. `core_calls` works around bugs in gRPC. The servicers themselves
+belong in the components.
 """
 
 import os
 
-# Names are looked up as every program on the machine does. gRPC's own resolver asks a nameserver about IPv6 even for
-# what stands in /etc/hosts, and while none answers, no connection is made.
+# Use the system resolver, like every other program. gRPC's own resolver sends an IPv6 query even for names in
+# /etc/hosts, and makes no connection while the DNS server does not answer.
 os.environ.setdefault("GRPC_DNS_RESOLVER", "native")

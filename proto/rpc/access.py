@@ -1,4 +1,4 @@
-"""Who may call each method, read from the options in the proto files (pure). What states no access is closed to all."""
+"""Authorization rules for each RPC, read from the options in the proto files (pure). No option means no access."""
 
 from collections.abc import Mapping
 from functools import cache
@@ -45,7 +45,7 @@ class Rule(Struct, frozen=True):
     local: bool = False
     leader_only: bool = False
     only_looks: bool = False
-    """Whether the method changes nothing: a call that was cut off then had no effect, whatever became of it."""
+    """Whether the method is read-only, so that an interrupted call cannot have had an effect."""
 
     def admits(self, caller: Caller | None) -> bool:
         """Whether this caller may call; None is a caller without an identity."""

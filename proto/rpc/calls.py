@@ -1,7 +1,7 @@
-"""What becomes of the calls of one channel: each fails as the `SwarmError` that the server meant, none without a word.
+"""A gRPC channel wrapper that raises every failed call as the server's `SwarmError`, and lets none end silently.
 
-Calls with one request and one response are nearly all there are, and go without gRPC's interceptors: those cost a task
-and some 40 µs of a processor for each call, a tenth of all that it costs its client.
+Unary calls, which are nearly all calls, bypass gRPC's interceptors. Those cost a task and about 40 µs of CPU per call,
+a tenth of the client's total.
 """
 
 import asyncio
@@ -23,16 +23,16 @@ CALL_SECONDS = 15.0
 """Deadline of a unary call that names none."""
 
 _NEVER_CONNECTED = "failed to connect to all addresses"
-"""How gRPC's core begins what it says of a call that it had no connection for (`pick_first.cc`)."""
+"""How gRPC core's error begins for a call that never had a connection (`pick_first.cc`)."""
 
 _NO_SETTINGS = "timed out before receiving SETTINGS"
 
 _NOT_TAKEN_UP = ("tcp handshaker shutdown", "connect() timed out")
-"""What the core says when TCP itself has had no answer until the time was up (`tcp_connect_handshaker.cc`)."""
+"""gRPC core's errors for a TCP connect that timed out (`tcp_connect_handshaker.cc`)."""
 
 
 class Waiting(enum.Enum):
-    """What a connection waited for when the time for it was up."""
+    """The phase in which a connection attempt timed out."""
 
     FOR_THE_MACHINE = "nobody took it up"
     FOR_A_GREETING = "it was taken up, but not greeted"
@@ -75,7 +75,7 @@ def _translated(error: grpc.aio.AioRpcError, address: str) -> SwarmError:
 
 
 def _waited_for(details: str) -> Waiting | None:
-    """Return what a call's connection waited for in vain; None when that is not what the call failed for."""
+    """Return the phase in which a call's connection timed out; None if the call failed for another reason."""
     if _NEVER_CONNECTED not in details:
         return None
     if any(said in details for said in _NOT_TAKEN_UP):
@@ -94,17 +94,17 @@ def _cause(details: str) -> str:
 
 
 class UnderWay:
-    """The calls of one channel that wait for a single response, and what its connection waited for in vain.
+    """The in-flight single-response calls of one channel, and the phase in which its connection last timed out.
 
-    gRPC cancels, on closing a channel, whatever task waits for such a call, and its waiter cannot tell that from being
-    cancelled by its owner: a task that shares the channel would end without a word. So these calls are ended first,
-    one by one, each as Unreachable.
+    When a channel is closed, gRPC cancels every task that awaits such a call. The task cannot distinguish that from a
+    cancellation by its owner, so a task that shares the channel would end silently. These calls are therefore ended
+    first, one by one, each as Unreachable.
     """
 
     def __init__(self) -> None:
         self.waited_for: Waiting | None = None
         self.lasting: WeakSet[Any] = WeakSet()
-        """Calls that may be kept beyond their end: streams by their readers, those that failed by their errors."""
+        """Calls that may stay referenced after they end: streams by their readers, failed calls by their errors."""
         self._calls: set[Any] = set()
         self._idle = asyncio.Event()
 
@@ -130,7 +130,7 @@ class UnderWay:
 
 
 class _Translating:
-    """Common parts of all kinds of calls: the address for messages, and the calls under way."""
+    """State shared by all kinds of calls: the address for error messages, and the in-flight calls."""
 
     def __init__(self, address: str, under_way: UnderWay) -> None:
         self.address = address

@@ -1,4 +1,4 @@
-"""Open channels to daemons, and know which manager to ask. How their calls fail: calls.py."""
+"""Open gRPC channels to daemons, and fail over between managers. calls.py translates the errors."""
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Sequence
@@ -19,7 +19,7 @@ from pyswarm.proto.silence import connect_seconds, greeting_seconds
 T = TypeVar("T")
 
 CONNECT_SECONDS = 5.0
-"""How long a connection may take until the peer has greeted: it may be busy. TCP asks again after 1 and 3 s."""
+"""The connect timeout, including the handshake with a possibly busy peer. TCP retransmits after 1 and 3 s."""
 
 _OPTIONS: tuple[tuple[str, Any], ...] = (
     ("grpc.max_receive_message_length", NO_LIMIT),
@@ -36,12 +36,13 @@ _KEEPALIVE: tuple[tuple[str, Any], ...] = (
     ("grpc.keepalive_timeout_ms", 10_000),
     ("grpc.http2.max_pings_without_data", 0),
 )
-"""For streams that are silent for long, over a network that may be cut. A node's connection has its heartbeats, and
-pings of thousands of nodes cost a manager more than those do; a unix socket is closed when the other side is gone."""
+"""For long-idle streams over a network that may be cut. Not for a node's connection, which has heartbeats: pings from
+thousands of nodes would cost a manager more than those. Not for a unix socket, which closes when the peer is gone.
+"""
 
 
 def _options(connect_seconds: float, *more: tuple[str, Any]) -> tuple[tuple[str, Any], ...]:
-    # The core holds an attempt to connect to the time before which it would not begin the next one.
+    # gRPC core uses the minimum reconnect backoff as the timeout of a connection attempt.
     return (*_OPTIONS, ("grpc.min_reconnect_backoff_ms", round(connect_seconds * 1000)), *more)
 
 
@@ -63,7 +64,7 @@ def open_channel(address: str, credentials: grpc.ChannelCredentials) -> grpc.aio
 
 
 def open_node_channel(address: str, credentials: grpc.ChannelCredentials, node_id: str) -> grpc.aio.Channel:
-    """Open a channel to a worker's door, at which no other than this very node may answer."""
+    """Open a channel to a worker's listener. Only the certificate of this exact node is accepted."""
     return _open(address, credentials, UnderWay(), CONNECT_SECONDS, *_KEEPALIVE, name=node_id)
 
 
@@ -75,13 +76,13 @@ def open_unix_channel(path: str | Path, *more: tuple[str, Any]) -> grpc.aio.Chan
 
 
 class ManagerPool:
-    """Knows the managers' addresses, keeps one channel, and moves on when its manager cannot be reached.
+    """Holds one channel to one of the managers, and fails over to the next when it is unreachable.
 
-    How long an attempt to connect may take is said in `proto/silence.py`.
+    The connect timeouts are defined in `proto/silence.py`.
     """
 
     period: float | None = None
-    """The cluster's heartbeat period, once somebody knows it."""
+    """The cluster's heartbeat period, once it is known."""
 
     def __init__(self, addresses: Sequence[str], credentials: Callable[[], grpc.ChannelCredentials]) -> None:
         if not addresses:

@@ -1,4 +1,4 @@
-"""Stand between a call of grpc.aio and the core's side of it, where gRPC's own way has a fault."""
+"""Workarounds for gRPC bugs, inserted between a grpc.aio call and its core (Cython) object."""
 
 from collections.abc import Callable
 from typing import Any
@@ -7,24 +7,27 @@ import grpc.aio
 
 
 def hear_out(call: Any) -> None:
-    """Have a write that fails not be taken for how a call with streamed requests has ended."""
+    """Keep a failed write from replacing the real status of a call with streamed requests."""
     call._cython_call = _HeardOut(call._cython_call)
 
 
 def let_go(call: Any) -> None:
-    """End a call whose channel is closed, and free the core's side of it.
+    """End a call whose channel is closed, and release its core object.
 
-    The core goes on connecting for a closed channel while it has any of its calls (grpcio 1.85), and a call lasts
-    as long as the traceback of its error. An agent that had tried in vain for a while would dial for all its attempts
-    at once, and keep a slow manager from ever greeting it.
+    The core keeps reconnecting for a closed channel while any of its calls exist (grpcio 1.85), and a call lives as
+    long as the traceback of its error. An agent that had failed for a while would dial for all its past attempts at
+    once, and keep a slow manager from ever completing a handshake.
     """
     call.cancel()
     call._cython_call = _Ended(call._cython_call)
 
 
 class _HeardOut:
-    """Whoever writes when the peer has ended the call fails, and gRPC then puts "Internal error from Core" in the place
-    of what the peer said last (grpc/grpc#36066). With this, the failed write waits for that instead."""
+    """Makes a failed write wait for the peer's final status.
+
+    A write after the peer has ended the call fails, and gRPC then replaces the peer's status with "Internal error from
+    Core" (grpc/grpc#36066).
+    """
 
     def __init__(self, core: Any) -> None:
         self._core = core
@@ -33,13 +36,13 @@ class _HeardOut:
         return getattr(self._core, name)
 
     def set_internal_error(self, reason: str) -> None:
-        # A write that the core did not even begin is another matter: nothing more may be heard of such a call.
+        # A write that the core did not even start is different: no status may ever arrive for such a call.
         if not reason.startswith('Failed "execute_batch"'):
             self._core.set_internal_error(reason)
 
 
 class _Ended:
-    """Tells how a call has ended, to those who ask late. It has what `grpc.aio._call` asks of an ended `_AioCall`."""
+    """Reports an ended call's outcome to late readers. Implements what `grpc.aio._call` needs of an `_AioCall`."""
 
     def __init__(self, core: Any) -> None:
         self._status, self._initial_metadata = core._status, core._initial_metadata
@@ -63,7 +66,7 @@ class _Ended:
         callback()
 
     def set_internal_error(self, reason: str) -> None:
-        """It has its status."""
+        """Ignored: the call already has its status."""
 
     async def status(self) -> Any:
         return self._status
@@ -75,7 +78,7 @@ class _Ended:
         return grpc.aio.EOF  # type: ignore[attr-defined]  # the stubs lack it
 
     async def send_serialized_message(self, message: bytes) -> None:
-        """Nobody hears it; the writer learns that from the status."""
+        """Dropped; the writer learns from the status that the call has ended."""
 
     async def send_receive_close(self) -> None:
-        """Nobody hears it."""
+        """Dropped: the call has ended."""

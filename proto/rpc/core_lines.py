@@ -1,8 +1,8 @@
-"""Read what gRPC's core writes to standard error: find the failed handshakes in it (pure).
+"""Parse gRPC core's standard error output to find failed TLS handshakes (pure).
 
-With its tracer `handshaker` on, the core reports every step of every handshake. One of these records tells both why
-one failed and who the other side was; its routine records are dropped, and whatever is not known passes unchanged.
-The form of the records is the core's own affair: if it changes, they pass unchanged too, so nothing is ever lost.
+With the tracer `handshaker` on, the core logs every step of every handshake. One of these records has both the reason
+for a failure and the peer. Routine records are dropped, and unknown ones pass through unchanged. The format is internal
+to gRPC; if it changes, the records pass through too, so nothing is lost.
 """
 
 import re
@@ -28,7 +28,7 @@ _ROUTINE = ("handshake_manager 0x", "handshake manager 0x", "CallNextHandshakerL
 _TLS_LAYER = "Handshake failed with error "
 
 HELD_MOST: Final = 8
-"""Reasons without their peer that may wait for it: handshakes that fail in the same instant."""
+"""How many reasons may wait for the record with their peer, when handshakes fail simultaneously."""
 
 
 class HandshakeFailure(Struct, frozen=True):
@@ -41,14 +41,14 @@ class HandshakeFailure(Struct, frozen=True):
 
 
 class CoreLines:
-    """Takes the stream in pieces as they come, returns what is in them."""
+    """An incremental parser: takes the stream in chunks and returns its records."""
 
     def __init__(self) -> None:
         self._unfinished = ""
         self._held: list[tuple[str, str]] = []
 
     def feed(self, piece: str) -> list[HandshakeFailure | str]:
-        """Return the failures and the unknown records of a piece, in order."""
+        """Return the failures and the unknown records of a chunk, in order."""
         text = self._unfinished + piece
         whole, newline, self._unfinished = text.rpartition("\n")
         return [found for record in _records(whole + newline) for found in self._judge(record)]
@@ -75,7 +75,7 @@ class CoreLines:
         return [] if body.startswith(_ROUTINE) else [record]
 
     def _hold(self, error: str, record: str) -> list[HandshakeFailure | str]:
-        """The TLS layer says why, without saying who, just before the record that says both (on any thread)."""
+        """The TLS layer logs the reason without the peer, just before the record that has both (on any thread)."""
         self._held.append((error, record))
         return [self._held.pop(0)[1]] if len(self._held) > HELD_MOST else []
 
@@ -104,5 +104,5 @@ def _failure_in(body: str) -> HandshakeFailure | None:
 
 
 def _address(uri: str) -> str:
-    """`ipv4:10.0.0.1:2377`, `ipv6:%5B::1%5D:2377` as people write them."""
+    """Convert `ipv4:10.0.0.1:2377` or `ipv6:%5B::1%5D:2377` to plain HOST:PORT."""
     return unquote(uri.partition(":")[2] or uri)

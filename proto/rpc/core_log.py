@@ -1,11 +1,11 @@
-"""Bring the refusals of gRPC's core into our own log: who could not finish a TLS handshake with us, and why.
+"""Log failed TLS handshakes, with peer and reason, by capturing gRPC core's output.
 
-A handshake that fails never becomes a call, so no interceptor sees it, and the core only writes to standard error,
-without naming the peer unless it traces. So a daemon that serves TLS lets its core trace handshakes into a pipe,
-which a thread of its own reads. What the core says besides goes on to the real standard error.
+A failed handshake never becomes a call, so no interceptor sees it. The core only writes to standard error, and names
+the peer only when tracing. A daemon that serves TLS therefore has the core trace handshakes into a pipe, which a
+dedicated thread reads. The core's other output is passed on to the real standard error.
 
-Everything that Python writes goes there directly, a fatal error's traceback too. What the core writes in the very
-moment in which it aborts the process may be lost with the pipe.
+Python's own output goes there directly, including a fatal error's traceback. What the core writes just as it aborts the
+process may be lost with the pipe.
 """
 
 import atexit
@@ -26,7 +26,7 @@ log = get_logger(__name__)
 
 PIPE_BYTES = 1024 * 1024
 LINES_A_SECOND = 20
-"""A stranger must not be able to fill our disk: further refusals of a second are only counted."""
+"""A rate limit, so that an outsider cannot fill the disk. Further failures in that second are only counted."""
 
 
 class Refusals:
@@ -47,7 +47,7 @@ class Refusals:
             return
         self._logged += 1
         if not failure.is_server:
-            # Our own call failed: its caller is told the reason.
+            # Our own call failed, and its caller gets the reason.
             log.debug("handshake failed", peer=failure.peer, reason=failure.reason.text, detail=failure.detail)
         elif failure.reason is HUNG_UP:
             log.info("handshake abandoned", peer=failure.peer, reason=failure.reason.text)
@@ -56,11 +56,11 @@ class Refusals:
 
 
 def install() -> None:
-    """Take over the core's output for the life of the process. Call it once, before gRPC is imported."""
+    """Capture the core's output for the rest of the process. Call it once, before gRPC is imported."""
     if "grpc" in sys.modules:
         raise RuntimeError("gRPC reads its settings when it is imported: install the core's log before")
     os.environ["GRPC_TRACE"] = ",".join(filter(None, (os.environ.get("GRPC_TRACE"), TRACER)))
-    # Whoever set it to less would silence the refusals.
+    # A lower verbosity would hide the failed handshakes.
     os.environ.pop("GRPC_VERBOSITY", None)
     real = os.fdopen(os.dup(2), "w", buffering=1, errors="backslashreplace")
     source, sink = os.pipe()

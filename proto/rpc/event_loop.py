@@ -1,12 +1,13 @@
-"""Event loops on which gRPC does not fall behind: all of its wake-ups are read in one turn.
+"""Event loops that drain all of gRPC's wake-up bytes in one iteration, so that gRPC does not fall behind.
 
-gRPC's own thread puts what happened (a call, a message, an answer) into a queue and writes one byte for each into a
-socket pair; the loop's reader takes one byte and all of the queue (`PollerCompletionQueue`, completion_queue.pyx.pxi).
-So each byte beyond the first of a burst costs the loop a turn that finds nothing. Worse, the pair holds 278 such bytes:
-once so many are unread, gRPC's thread is stuck in its `write`, and from then on only one event can happen in each turn.
-A manager of 1,000 nodes, whose turns take milliseconds, answered heartbeats and people seconds late, with its loop free
-and its processor idle. Here the loop takes all bytes but the last, which is the reader's, before it calls it: each was
-written after its event had been put into the queue, so none is missed.
+gRPC's poller thread puts each event (a call, a message, a response) into a queue and writes one byte to a socket pair.
+The loop's reader takes one byte and the whole queue (`PollerCompletionQueue`, completion_queue.pyx.pxi), so each
+further byte of a burst costs an empty loop iteration. Worse, the pair holds only 278 such bytes. Once it is full,
+gRPC's thread blocks in `write`, and only one event gets through per iteration. A manager of 1,000 nodes, whose
+iterations take milliseconds, answered heartbeats and users seconds late while its CPU was idle.
+
+Here the loop reads all bytes but the last, and then calls gRPC's reader, which reads that one. Each byte was written
+after its event was queued, so no event is missed.
 """
 
 import asyncio
@@ -18,7 +19,7 @@ from typing import Any, TypeVarTuple
 Ts = TypeVarTuple("Ts")
 
 WAKE_UPS_MAX = 4096
-"""Bytes taken in one turn: more than the pair holds."""
+"""The most bytes read in one iteration: more than the pair holds."""
 
 
 class GrpcSelectorLoop(asyncio.SelectorEventLoop):

@@ -1,4 +1,4 @@
-"""Ask a manager to renew a certificate that has expired, and that no handshake accepts any more."""
+"""Renew an expired certificate over the bootstrap port, since no mutual TLS handshake accepts it."""
 
 from pyswarm.proto.csr import vouch
 from pyswarm.proto.rpc.client import open_channel
@@ -15,7 +15,7 @@ def bootstrap_address(api_address: str) -> str:
 
 
 async def renew_expired(api_address: str, expired: Certificates, csr_pem: str) -> ca_pb2.RenewNodeCertificateResponse:
-    """Have the key behind `csr_pem` certified for who holds the key of `expired`. Raises SwarmError."""
+    """Have the key in `csr_pem` certified, proving possession of the key of `expired`. Raises SwarmError."""
     request = ca_pb2.RenewExpiredCertificateRequest(
         certificate_pem=expired.certificate.decode(), csr_pem=csr_pem, signature=vouch(csr_pem, expired.key)
     )

@@ -1,4 +1,4 @@
-"""uvloop's loop with the repair of event_loop.py. Apart from that, because uvloop and its OpenSSL take 2.5 MiB."""
+"""uvloop with the fix from event_loop.py. A separate module, because uvloop and its OpenSSL take 2.5 MiB."""
 
 from collections.abc import Callable
 from typing import Any

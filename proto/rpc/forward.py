@@ -1,4 +1,4 @@
-"""Bring calls that only the leader can answer to the leader: once, undecoded, with the first caller's identity."""
+"""Forward leader-only calls to the leader: one hop at most, undecoded, with the original caller's identity."""
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
@@ -29,11 +29,12 @@ log = get_logger(__name__)
 LOOK = "What it was to change may have been changed: look before you repeat it."
 
 LAST_WORD_SECONDS = 1.0
-"""How long a manager that is no longer known to lead may take to answer what was handed on to it. One that lives and
-has been deposed answers at once; one that is cut off would keep the caller waiting until the connection is given up."""
+"""How long a manager that is no longer the known leader may take to answer forwarded calls. A live, deposed one answers
+at once; a partitioned one would keep the caller waiting until the connection times out.
+"""
 
 ELECTION_SECONDS = 3.0
-"""How long a call waits for a leader while there is none: several elections of the usual length."""
+"""How long a call waits while there is no leader: several elections of the default length."""
 
 ASK_AGAIN_SECONDS = 0.1
 
@@ -52,7 +53,7 @@ class _Route:
         self.channel = channel
         self.is_retired = False
         self.given_up: set[Any] = set()
-        """Calls that were ended here, before their answer."""
+        """Calls that were cancelled here before their response arrived."""
         self._under_way: set[Any] = set()
         self._entered = 0
 
@@ -86,7 +87,7 @@ class _Route:
 
 
 class LeaderForwarder(grpc.aio.ServerInterceptor):  # type: ignore[type-arg]
-    """Answers `leader_only` methods here when this manager leads, and hands them on when it does not."""
+    """Serves `leader_only` methods locally when this manager leads, and forwards them otherwise."""
 
     def __init__(
         self,
@@ -100,7 +101,7 @@ class LeaderForwarder(grpc.aio.ServerInterceptor):  # type: ignore[type-arg]
         self._open = open_channel
         self._route: _Route | None = None
         self._changed = asyncio.Event()
-        # The same handler stands behind a method at every call: built around once.
+        # A method has the same handler at every call, so it is wrapped once.
         self._patient: dict[str, tuple[Any, Any]] = {}
 
     async def intercept_service(self, continuation: Any, details: Any) -> Any:
@@ -146,7 +147,7 @@ class LeaderForwarder(grpc.aio.ServerInterceptor):  # type: ignore[type-arg]
         return grpc.unary_stream_rpc_method_handler(self._stream(method, "unary_stream"))
 
     def _served_by_who_leads(self, method: str, handler: Any) -> Any:
-        """Return a handler that finds out at each attempt whether the call is for this manager or to be handed on."""
+        """Return a handler that decides at each attempt whether to serve the call locally or forward it."""
         known, patient = self._patient.get(method, (None, None))
         if known is not handler:
             patient = grpc.unary_unary_rpc_method_handler(self._patiently(self._here_or_there(method, handler)))
@@ -178,9 +179,9 @@ class LeaderForwarder(grpc.aio.ServerInterceptor):  # type: ignore[type-arg]
         return behaviour
 
     def _patiently(self, behaviour: Callable[[Any, Any], Awaitable[bytes]]) -> Callable[[Any, Any], Awaitable[bytes]]:
-        """Let a call wait while leadership moves: who has no leader, or is none, has done nothing yet.
+        """Retry a call during a leader change. That is safe: NoLeader and NotLeader mean that nothing was done.
 
-        Not one that was handed on to this manager: who handed it on waits, and may ask another one.
+        A call that was forwarded to this manager is not retried here: the forwarder retries it, perhaps elsewhere.
         """
 
         async def patient(request: Any, context: Any) -> bytes:
@@ -211,7 +212,7 @@ class LeaderForwarder(grpc.aio.ServerInterceptor):  # type: ignore[type-arg]
     @asynccontextmanager
     async def _call(self, method: str, kind: str, request: Any, context: Any) -> AsyncIterator[Any]:
         metadata = dict(context.invocation_metadata())
-        # It may be this manager's own address: elected between the two looks.
+        # This may be this manager's own address, if it was elected since the last check.
         _, address = self._leadership()
         if FORWARDED_KEY in metadata:
             raise NotLeader("the call was handed on to a manager that does not lead", leader=address or "")
@@ -244,7 +245,7 @@ class LeaderForwarder(grpc.aio.ServerInterceptor):  # type: ignore[type-arg]
             log.warning("call refused", method=method, peer=caller.peer, by=address, reason=error.message)
             raise
         finally:
-            # Whoever asked may have gone: then the leader need not go on.
+            # If the caller has gone, cancel the call at the leader.
             await route.leave(call)
 
     def _enter_route(self, address: str) -> _Route:
@@ -264,9 +265,9 @@ def _fell_silent(address: str) -> Unreachable:
 
 
 def _cut_off(method: str, error: Unreachable) -> Unavailable:
-    """What the caller must know: not its own manager is the trouble, but the way from there to the leader.
+    """Return the error for a caller whose own manager works but cannot reach the leader.
 
-    And whether the leader may have done what was asked: not if the call was never sent, nor if it only looks.
+    It also states whether the leader may have executed the call: not if it was never sent, or is read-only.
     """
     if error.was_sent and not rule_of(method).only_looks:
         return OutcomeUnknown(f"the leader did not answer: {error.message}", remedy=f"{NoLeader.remedy}\n{LOOK}")

@@ -1,4 +1,4 @@
-"""Rebuild a gRPC method handler around another behaviour, for all four kinds of call."""
+"""Wrap a gRPC method handler with hooks, for all four kinds of call."""
 
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import aclosing
@@ -15,7 +15,7 @@ Failed = Callable[[Any, Exception], Awaitable[None]]
 
 
 def encode_response(handler: Any, response: Any) -> bytes:
-    """Return a response as it travels: who has much to say has encoded it already, a part at a time."""
+    """Serialize a response, unless the servicer has already encoded a large one in parts."""
     encoded: bytes = response if isinstance(response, bytes) else handler.response_serializer(response)
     return encoded
 

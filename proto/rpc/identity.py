@@ -1,4 +1,4 @@
-"""Who is calling, as the server established it: from the peer's certificate, or the machine's own socket."""
+"""The identity of an RPC's caller, established from the peer's certificate or the local unix socket."""
 
 from collections.abc import Callable
 from contextvars import ContextVar
@@ -16,9 +16,10 @@ CALLER_KEY = "pyswarm-caller-bin"
 
 
 class Caller(Struct, frozen=True):
-    """`is_local`: the machine's administrator on the node's own socket. `peer` is for messages only. `expires_at` is
-    the end of the caller's certificate, in seconds since the epoch: a stream that outlives it has to look by itself.
-    `issued_at` is its beginning.
+    """`is_local` means the administrator on the node's unix socket. `peer` is for messages only.
+
+    `issued_at` and `expires_at` bound the caller's certificate, in seconds since the epoch. A stream that may outlive
+    the certificate has to check that itself.
     """
 
     node_id: str = ""
@@ -31,11 +32,11 @@ class Caller(Struct, frozen=True):
 
 
 Check = Callable[[], None]
-"""Raises PermissionDenied when whoever made a call would not be let in with it any more."""
+"""Raises PermissionDenied if the call's caller is no longer authorized."""
 
 
 def _no_gate() -> None:
-    """Nobody was let in by a gate, so there is nobody to turn out."""
+    """The default check: no gate admitted the caller, so there is nothing to recheck."""
 
 
 _caller: ContextVar[Caller] = ContextVar("caller")
@@ -48,7 +49,7 @@ def current_caller() -> Caller:
 
 
 def check_caller() -> None:
-    """Raise PermissionDenied when the caller would not be let in any more: for what streams ask later on."""
+    """Raise PermissionDenied if the caller is no longer authorized. For long-running streams."""
     _check.get()()
 
 

@@ -1,12 +1,13 @@
-"""What both ends of a call must agree on."""
+"""gRPC message size limits and flow control settings, shared by clients and servers."""
 
 from typing import Any, Final
 
 MESSAGE_MAX_BYTES: Final = 16 * 1024 * 1024
-"""The longest request that is sent, or taken from whoever calls. An answer is as long as the cluster is large."""
+"""The largest request that is sent or accepted. Responses are unlimited, since they grow with the cluster."""
 
 NO_LIMIT: Final = -1
 
 FLOW: Final[tuple[tuple[str, Any], ...]] = (("grpc.http2.bdp_probe", 0), ("grpc.http2.lookahead_bytes", 1 << 20))
-"""How much may be under way on a stream: so much for all. gRPC would find out for each connection, by a ping for every
-message that comes: three quarters of what an idle cluster's managers and nodes send each other."""
+"""A fixed flow control window for all streams. gRPC's BDP probing would send a ping for every message received, which
+was three quarters of an idle cluster's traffic.
+"""

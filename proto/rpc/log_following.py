@@ -1,6 +1,6 @@
-"""Follow what tasks write for as long as it takes: the managers end a stream when their leader changes.
+"""Follow task logs across leader changes, which end the log stream.
 
-It is asked for again then, from a little before the newest line on, and what was told is told once only.
+The stream is then requested again from shortly before the newest line, and duplicates are dropped.
 """
 
 from collections.abc import AsyncIterator, Callable
@@ -36,7 +36,7 @@ async def follow_logs(ask: Ask, options: LogOptions) -> AsyncIterator[LogMessage
             return  # it was removed meanwhile
         except Unavailable as failure:
             await patience.after(failure)
-        # Who wants no old lines, and has had no new one yet, wants those that were written while nobody answered.
+        # With tail=0 and no line received yet, the client still wants the lines written during the outage.
         if told.latest or options.tail == 0:
             told.begin_again()
             wanted = LogOptions()

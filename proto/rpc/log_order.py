@@ -1,6 +1,6 @@
-"""The lines of several tasks in the order in which they were written, as far as a bounded memory allows.
+"""Merge the log lines of several tasks into timestamp order, with bounded memory.
 
-Every node sends its tasks' logs as fast as it reads them, so that three attempts of one replica arrive shuffled.
+Every node sends its tasks' logs as fast as it reads them, so the lines of a replica's attempts arrive interleaved.
 """
 
 import heapq
@@ -12,13 +12,13 @@ from pyswarm.proto.v1.logs_pb2 import LogMessage
 
 HELD_BYTES_MAX = 32 * 1024 * 1024
 _OVERHEAD_BYTES = 500
-"""Of a message that is held, besides what was written."""
+"""The memory overhead of a buffered message, in addition to its content."""
 
 
 async def in_time(messages: AsyncIterator[LogMessage], *, held_max: int = HELD_BYTES_MAX) -> AsyncIterator[LogMessage]:
-    """Yield what ends by itself, the earliest line first; beyond `held_max` bytes the earliest that are known.
+    """Yield a finite stream in timestamp order. Above `held_max` buffered bytes, yield the earliest lines so far.
 
-    The lines of one task keep their order, whatever its node's clock did. Notes of what is missing come last.
+    The lines of one task keep their order, whatever its node's clock did. Notes about missing logs come last.
     """
     held: list[tuple[float, int, LogMessage]] = []
     latest: dict[str, float] = {}
@@ -38,7 +38,7 @@ async def in_time(messages: AsyncIterator[LogMessage], *, held_max: int = HELD_B
 
 
 def _apart(message: LogMessage) -> Iterator[LogMessage]:
-    """Yield a message for each moment."""
+    """Yield one message for each timestamp."""
     if len(message.pieces) <= 1:
         yield message
         return

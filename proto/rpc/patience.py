@@ -1,4 +1,4 @@
-"""How long a command that follows or waits bears it that no manager, or no daemon of its node, answers."""
+"""Retry policy for commands that follow or wait, while no manager or local daemon is reachable."""
 
 import asyncio
 from collections.abc import Awaitable, Callable
@@ -16,9 +16,9 @@ _RETRY = Backoff(0.2, 5.0)
 
 
 class Patience:
-    """For one thing that is asked for again whenever the connection is lost.
+    """The retry state of one request that is repeated whenever the connection is lost.
 
-    `may_be_silent`: a stream, which can stand for days with nothing to tell. One that has stood long was answered.
+    `may_be_silent`: it is a stream that can be idle for days, so one that stayed open for long counts as answered.
     """
 
     def __init__(self, *, may_be_silent: bool = False) -> None:
@@ -31,7 +31,7 @@ class Patience:
         self._lost_since, self._attempt = None, 0
 
     async def after(self, failure: Unavailable) -> None:
-        """Wait until it is to be asked for again. Raises `failure` when nobody has answered for too long."""
+        """Wait before the next attempt. Raises `failure` if the peer has been unreachable for too long."""
         now = SYSTEM_CLOCK.monotonic()
         if self._may_be_silent and now - self._asked_at > UNREACHABLE_SECONDS_MAX:
             self.answered()
@@ -44,7 +44,7 @@ class Patience:
 
 
 async def patiently(wait: Callable[[], Awaitable[T]]) -> T:
-    """Return what a long wait ends with; it begins again when its daemon is restarted. Raises Unavailable."""
+    """Return the result of a long wait, which is retried when its daemon restarts. Raises Unavailable."""
     patience = Patience(may_be_silent=True)
     while True:
         try:

@@ -1,8 +1,9 @@
-"""Build a daemon's gRPC servers: one gate in front of every method decides who may pass.
+"""Build a daemon's gRPC servers, with one interceptor (`Gate`) that authorizes every call.
 
-Three kinds of door: MUTUAL (client certificate of our cluster required), BOOTSTRAP (anonymous, over TLS that
-authenticates the server) and LOCAL (a unix socket that only the administrator can open). The gate takes the caller's
-identity from the door, compares it with the method's rule, and turns what a servicer raises into a status.
+There are three kinds of listener (`Door`): MUTUAL (requires a client certificate of this cluster), BOOTSTRAP
+(anonymous, over TLS that authenticates the server) and LOCAL (a unix socket that only the administrator can open). The
+gate derives the caller's identity from the connection, checks it against the method's rule, and converts a servicer's
+exceptions to a status.
 """
 
 import enum
@@ -51,7 +52,7 @@ OPTIONS: tuple[tuple[str, Any], ...] = (
     ("grpc.http2.max_pings_without_data", 0),
     # Clients ping every 10 s (client.py), older ones every 5 s; one that comes a little early is not cut off.
     ("grpc.http2.min_ping_interval_without_data_ms", 2_500),
-    # Who connects and says nothing keeps nothing open.
+    # A client that connects and sends nothing is disconnected.
     ("grpc.server_handshake_timeout_ms", 10_000),
     # A port that another daemon holds must be an error, not a silent share.
     ("grpc.so_reuseport", 0),
@@ -84,14 +85,14 @@ class Gate(grpc.aio.ServerInterceptor):  # type: ignore[type-arg]
         self._cluster_id = cluster_id
         self._is_blacklisted = is_blacklisted
         self._clock = clock
-        # Behind each method stands the same handler at nearly every call: wrapped once, by method.
+        # A method has the same handler at nearly every call, so it is wrapped once.
         self._wrapped: dict[str, tuple[Any, Any]] = {}
 
     async def intercept_service(self, continuation: Any, details: Any) -> Any:
         method: str = details.method
         handler = await continuation(details)
         if handler is None:
-            # Not kept: strangers may ask for any number of names.
+            # Not cached: a client may call any number of method names.
             return self._behind_gate(method, _UNKNOWN_METHOD)
         known, wrapped = self._wrapped.get(method, (None, None))
         if known is not handler:
@@ -111,7 +112,7 @@ class Gate(grpc.aio.ServerInterceptor):  # type: ignore[type-arg]
         return wrap(handler, before=before, failed=failed)
 
     def _admit(self, method: str, context: Any) -> tuple[Caller, Check]:
-        """Return who calls, and what finds out later on whether a stream may go on."""
+        """Authorize the call. Return the caller, and a function that rechecks it during a stream."""
         peer = unquote(str(context.peer()))
         try:
             shown = self._shown(context, peer)
@@ -200,7 +201,7 @@ async def _no_such_method(_request: Any, _context: Any) -> None:
 
 
 _UNKNOWN_METHOD = grpc.stream_unary_rpc_method_handler(_no_such_method)
-"""Stands for every method this server does not have. Nobody may call it, so strangers learn nothing of what exists."""
+"""The handler for every unknown method. It admits no caller, so outsiders cannot learn which methods exist."""
 
 
 def _unforeseen(method: str, error: Exception) -> SwarmError:
@@ -236,10 +237,10 @@ def build_server(
 
 
 class _FoundByName:
-    """What servicers are added to: the server, which is to find their methods by name and await calls of all at once.
+    """A server proxy that registers only generic handlers, which are looked up by name and awaited together.
 
-    Generated code also registers each method. For each registered one grpc.aio waits by a task of its own, and hands
-    all of them to `asyncio.wait` anew for every call (`_server_main_loop`, server.pyx.pxi): a manager has fifty.
+    Generated code also registers each method. grpc.aio awaits each registered method in its own task, and passes all of
+    them to `asyncio.wait` again for every call (`_server_main_loop`, server.pyx.pxi). A manager has fifty.
     """
 
     def __init__(self, server: grpc.aio.Server) -> None:
@@ -265,10 +266,10 @@ def add_secure_port(server: grpc.aio.Server, address: str, credentials: grpc.Ser
 
 @contextmanager
 def _ipv4_means_ipv4(address: str) -> Iterator[None]:
-    """Keep gRPC from listening on IPv6 where it is told 0.0.0.0, past a firewall that was written for IPv4.
+    """Keep gRPC from also listening on IPv6 when given 0.0.0.0, which would bypass an IPv4-only firewall.
 
-    It takes every wildcard for "any address of any family", tries `::` first, which has both, and is content with
-    0.0.0.0 when it cannot have that: `ListenerContainerAddWildcardAddresses` in posix_engine_listener_utils.cc.
+    gRPC treats every wildcard as "any address of any family". It tries the dual-stack `::` first, and falls back to
+    0.0.0.0 if that fails: `ListenerContainerAddWildcardAddresses` in posix_engine_listener_utils.cc.
     """
     host, _, port = address.rpartition(":")
     with ExitStack() as held:
@@ -280,7 +281,7 @@ def _ipv4_means_ipv4(address: str) -> Iterator[None]:
                 # As gRPC does: connections that have just ended would keep this one from the port, and not that one.
                 holder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
                 holder.bind(("::", int(port)))
-                # Only who listens keeps out others that set that option.
+                # With SO_REUSEADDR, only a listening socket keeps others from binding.
                 holder.listen(1)
         yield
 

@@ -1,6 +1,6 @@
-"""Credentials of this node: from its certificate directory (`root-ca.crt`, `node.crt`, `node.key`) or from memory.
+"""TLS credentials of this node, from its certificate directory (`root-ca.crt`, `node.crt`, `node.key`) or memory.
 
-Every use asks their source anew, so a renewed certificate is taken up by the next connection without a restart.
+The source is read at every use, so the next connection picks up a renewed certificate without a restart.
 """
 
 import os
@@ -68,7 +68,7 @@ def read_certificates(directory: Path) -> Certificates:
 
 
 def certificates_of(source: Source) -> Certificates:
-    """Return what a source has at this moment."""
+    """Return a source's current certificates."""
     return read_certificates(source) if isinstance(source, Path) else source()
 
 

@@ -1,7 +1,7 @@
-"""Say in plain words why a TLS handshake failed, from what gRPC's core reports (pure).
+"""Translate gRPC core's TLS handshake errors into a plain reason and a remedy (pure).
 
-The core nests OpenSSL's error names in long status texts. What matters to an operator is which of a handful of things
-went wrong, and whether it is the clock.
+The core nests OpenSSL's error names in long status texts. An operator needs to know which of a handful of causes
+applies, and whether it is the clock.
 """
 
 from typing import Final

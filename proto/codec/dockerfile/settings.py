@@ -1,4 +1,4 @@
-"""The instructions that change an image's config and none of its files: for builds, commits and imports."""
+"""Apply the instructions that change an image's config but no files: for builds, commits and imports."""
 
 import re
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -39,7 +39,7 @@ def clean_path(path: str, start: str = "/") -> str:
 
 
 class Settings:
-    """The `config` object of an image while instructions change it. `arguments` are variables that it does not keep."""
+    """An image's `config` object while instructions change it. Build arguments are expanded but not stored in it."""
 
     def __init__(self, config: Mapping[str, Any], budget: Budget, escape: str = "\\") -> None:
         self.budget = budget
@@ -49,7 +49,7 @@ class Settings:
         self._triggers: list[str] = list(config.get("OnBuild") or ())
         self.env: dict[str, str] = dict(line.partition("=")[::2] for line in config.get("Env") or ())
         self.variables = dict(self.env)
-        """What words are expanded with: a stage adds its arguments."""
+        """The variables for expansion; a stage adds its build arguments."""
 
     def config(self) -> dict[str, Any]:
         whole = self._config | {

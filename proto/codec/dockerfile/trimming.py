@@ -1,6 +1,7 @@
-"""The patterns of `${a#b}`, `${a%b}` and `${a/b/c}`: `*` is any text, `?` any letter.
+"""Pattern matching for `${a#b}`, `${a%b}` and `${a/b/c}`: `*` matches any text, `?` any character.
 
-A pattern is the runs of letters between its stars. Each run is looked for once, so `steps_to_match` bounds the work.
+A pattern is split into the runs of characters between its stars. Each run is searched for once, so `steps_to_match`
+bounds the work.
 """
 
 from collections.abc import Sequence

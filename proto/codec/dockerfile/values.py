@@ -1,4 +1,4 @@
-"""Cut one instruction into its keyword, its flags and its values. Quotes and variables are left to `words`."""
+"""Split one instruction into its keyword, flags and values. `words` handles quotes and variables."""
 
 import re
 

@@ -1,4 +1,4 @@
-"""Quotes, escapes and variables in the words of a Dockerfile: `$a`, `${a}`, and `${a:-b}` with its kin."""
+"""Expand quotes, escapes and variables in the words of a Dockerfile: `$a`, `${a}`, `${a:-b}` and similar forms."""
 
 import re
 from collections.abc import Mapping
@@ -8,7 +8,7 @@ from pyswarm.proto.codec.dockerfile.place import InvalidDockerfile, Place
 from pyswarm.proto.codec.dockerfile.trimming import replaced, steps_to_match, trimmed
 
 LENGTH_MAX = 1 << 20
-"""Of what a word becomes: `ENV a=$a$a` doubles it with each line."""
+"""The limit on an expanded word: `ENV a=$a$a` doubles it with each line."""
 _DEPTH_MAX = 32
 _NAME = re.compile(r"\d+|[@*#?\-$!]|\w*")
 _QUOTED = re.compile(r"""\\(.)|['"]""")
@@ -23,7 +23,7 @@ def unquoted(word: str) -> str:
 def expand(
     word: str, variables: Mapping[str, str], place: Place, escape: str = "\\", *, budget: Budget, quotes: bool = True
 ) -> str:
-    """Return what a word stands for. Without `quotes` these are letters as any other, as in a heredoc.
+    """Return the expanded word. With `quotes=False`, as in a heredoc, quotes are ordinary characters.
 
     Raises InvalidDockerfile.
     """

@@ -1,1 +1,1 @@
-"""`config.toml`, the administrator's settings of one node: one record and one reader for all daemons (pure)."""
+"""`config.toml`, a node's configuration file: one schema and one parser for all daemons (pure)."""

@@ -1,4 +1,4 @@
-"""What a value in `config.toml` may be: each check returns what the daemons work with, or raises ValueError."""
+"""Validators for the values in `config.toml`. Each returns the parsed value, or raises ValueError."""
 
 import ipaddress
 from collections.abc import Callable
@@ -14,7 +14,7 @@ Check = Callable[[object], object]
 SECONDS_MAX = 86_400.0
 
 _LOG_LEVELS = ("debug", "info", "warning", "error", "critical", "warn", "fatal", "notset")
-"""The last three are other names that Python's logging has, and that the first release took."""
+"""The last three are aliases from Python's logging, which the first release accepted."""
 
 
 def texts(value: object) -> tuple[str, ...]:

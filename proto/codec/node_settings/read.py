@@ -1,6 +1,6 @@
-"""Read `config.toml` strictly: every mistake is named, with the way to correct it.
+"""Parse `config.toml` strictly, and report every error with its correction.
 
-Pure. What a daemon does with a file that has mistakes is decided in proto/settings_file.py.
+Pure. proto/settings_file.py decides what a daemon does with a file that has errors.
 """
 
 import json
@@ -21,7 +21,7 @@ Given = Mapping[str, object]
 
 @dataclass(frozen=True)
 class Reading:
-    """`given` is what stands in the file and is right, `settings` the record made of that."""
+    """`given` holds the file's valid keys, and `settings` the record built from them."""
 
     settings: NodeSettings
     given: Given
@@ -42,7 +42,7 @@ def read_text(content: bytes) -> Reading:
 
 
 def read_given(written: Given) -> Reading:
-    """Check settings by name. Those with a mistake count as not given."""
+    """Validate settings by name. Invalid ones count as not given."""
     given, mistakes = {}, []
     for name, value in written.items():
         key = KEYS.get(name)
@@ -64,7 +64,7 @@ def read_given(written: Given) -> Reading:
 
 
 def settings_of(given: Given) -> NodeSettings:
-    """Return the record of settings that are right; what is not given is as usual."""
+    """Return the record for valid settings, with defaults for those not given."""
     values: dict[str, Any] = {key.field: key.about.read(given.get(name, key.about.usual)) for name, key in KEYS.items()}
     return NodeSettings(**values)
 
@@ -73,12 +73,12 @@ USUAL = settings_of({})
 
 
 def complete(given: Given) -> dict[str, object]:
-    """Return every setting by name: as given, or else as usual."""
+    """Return every setting by name, with defaults for those not given."""
     return {name: given.get(name, key.about.usual) for name, key in KEYS.items()}
 
 
 def _line_of(error: ValueError, text: str) -> str:
-    """Return the line that a message names by its number: typographic quotes are found sooner when they are seen."""
+    """Return the line that an error names by number; showing it makes typographic quotes easier to spot."""
     named = re.search(r"at line (\d+)", str(error))
     if named is None:
         return ""
@@ -87,13 +87,15 @@ def _line_of(error: ValueError, text: str) -> str:
 
 
 def as_toml(value: object) -> str:
-    """Return a setting's value as it is written in the file: for what settings are, that is JSON's way as well."""
+    """Return a setting's value in TOML syntax, which for these values equals JSON."""
     return json.dumps(value, default=str, ensure_ascii=False)
 
 
 def _decoded(content: bytes) -> str:
-    """Return the text, as TOML wants it: Windows' editors write other line ends, a mark in front, or UTF-16, and
-    web pages have spaces that are none."""
+    """Normalize the text for TOML.
+
+    Windows editors write other line endings, a BOM or UTF-16, and text copied from web pages has no-break spaces.
+    """
     text = content.decode(encoding_of(content))
     return text.replace("\r\n", "\n").replace("\r", "\n").replace("\N{NO-BREAK SPACE}", " ")
 
@@ -117,12 +119,12 @@ def _mistake_in(key: Key, value: object) -> str | None:
 
 
 def _unknown(name: str) -> str:
-    """Say that there is no such setting, and which one may be meant."""
+    """Return the error for an unknown setting, with a suggestion."""
     if name in _SECTIONS:
         return f"{name} is a section: write [{name}], and its settings below"
     section, _, last = name.rpartition(".")
     by_last = {key.rpartition(".")[2]: key for key in KEYS}
-    # Every daemon reads settings, and few meet an unknown one.
+    # Imported lazily: every daemon reads settings, and unknown ones are rare.
     from difflib import get_close_matches
 
     near = get_close_matches(last.lower().replace("_", "-"), by_last, n=1)

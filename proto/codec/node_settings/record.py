@@ -1,7 +1,7 @@
-"""What an administrator may set for a node: each setting once, with its default, what it may be and what it is for.
+"""The schema of `config.toml`: each setting with its default, its allowed values and its purpose.
 
-A new setting is a field of the record; it is then read, checked, shown by `pyswarm info`, and asked for on
-docs/reference/config.md.
+To add a setting, add a field to the record. It is then parsed, validated and shown by `pyswarm info`, and must be
+documented in docs/reference/config.md.
 """
 
 from dataclasses import MISSING, dataclass, fields
@@ -13,8 +13,9 @@ from pyswarm.proto.model.resources import GenericResource
 
 @dataclass(frozen=True)
 class About:
-    """`read` returns what a daemon works with, or raises ValueError. `usual` stands for a key that is not in the file,
-    as it would be written there. `section` is the TOML table that the key belongs to."""
+    """`read` returns the parsed value, or raises ValueError. `default` is the value of a missing key, as it would be
+    written in the file. `section` is the key's TOML table.
+    """
 
     read: checks.Check
     usual: object
@@ -376,7 +377,7 @@ def _keys() -> dict[str, Key]:
     found = {}
     hints = get_type_hints(NodeSettings, include_extras=True)
     for field in fields(NodeSettings):
-        assert field.default is MISSING, "what is usual stands in `About`"
+        assert field.default is MISSING, "defaults belong in `SettingInfo`"
         (about,) = hints[field.name].__metadata__
         name = ".".join(filter(None, (about.section, field.name.replace("_", "-").removeprefix(f"{about.section}-"))))
         found[name] = Key(name, field.name, about)

@@ -1,19 +1,19 @@
-"""Compose files (version 3, with `deploy:`) to service specs. Pure: text in, specs or an error with its line out.
+"""Parse Compose files (version 3, with `deploy:`) into service specs. Pure: text in, specs or a located error out.
 
-    document.py       YAML text → a tree that knows its places; comments.py: those in commands
-    interpolation.py  $VARIABLES; dot_env.py reads files with values for them
+    document.py       YAML text → a tree with source positions; comments.py strips comments from commands
+    interpolation.py  $VARIABLES; dot_env.py parses files with their values
     merge.py          several files → one tree
-    reader.py         typed access to the tree, every complaint with file:line:column
-    vocabulary.py     which keys exist, and what becomes of those we do not carry out
-    service.py, deploy.py, endpoints.py, mounts.py, payloads.py, volumes.py   one section each → model
+    reader.py         typed access to the tree; every error has file:line:column
+    known_keys.py     which keys are supported, ignored or rejected
+    service.py, deploy.py, endpoints.py, mounts.py, secrets_configs.py, volumes.py   one section each → model
     label_placeholders.py   a service's own labels in its environment, hostname and mounts
-    networks.py       the networks; memberships.py: which services are on which, and by what names
-    parse.py          all of it together: `parse_stack`
-    text.py           the tree → YAML text again, for Docker too: `merged_text`; settled.py: with one entry a port;
-                      networks_for_docker.py: with networks that Docker's schema takes
+    networks.py       the networks; service_networks.py: which services are on which, under what names
+    parse.py          the entry point: `parse_stack`
+    serialize.py      the tree → YAML that Docker also accepts: `merged_text`; overrides.py drops overridden
+                      list entries; networks_for_docker.py rewrites networks for Docker's schema
 
-Reading files and the environment is the command line's business. What the store accepts is checked by
-`proto/codec/validate.py`, also for services that do not come from a file.
+The CLI reads the files and the environment. `proto/codec/validate.py` validates the specs, as it does for services that
+do not come from a file.
 """
 
 from pyswarm.proto.codec.stack_file.dot_env import parse_dot_env

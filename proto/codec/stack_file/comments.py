@@ -1,12 +1,12 @@
-"""Lines with comments in a command that is written as a block.
+"""Strip comment lines from a command that is written as a YAML block scalar.
 
     command: >
       serve --port 80
       # the cache is large
       --cache 4G
 
-To YAML they are text, and to Docker arguments. Nobody means them so: where a line of the block begins with `#`, and not
-within quotation marks, it is left out.
+YAML treats such lines as text and Docker as arguments, which the author never intends. A line of the block that begins
+with `#` outside quotes is therefore dropped.
 """
 
 from collections.abc import Sequence

@@ -1,7 +1,7 @@
-"""`depends_on` → what has to be there before a service starts, and whether that can ever be.
+"""Parse `depends_on`, and detect dependencies that can never be satisfied.
 
-Compose writes a list of services, or a mapping that says how far each has to be. Docker's `stack deploy` takes the list
-only: there `x-depends-on` says the same beside it, which Docker leaves alone.
+Compose takes a list of services, or a mapping with a condition for each. Docker's `stack deploy` takes only the list,
+so the conditions can also be given in `x-depends-on`, which Docker ignores.
 """
 
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
@@ -29,9 +29,9 @@ _CONDITIONS: Mapping[str, StartCondition] = {
 def dependencies_of(
     service: Section, *, stack: str, services: Collection[str], warnings: list[str]
 ) -> tuple[Dependency, ...]:
-    """Return what a service of `stack` depends on; `services` are those of the file. Raises InvalidStackFile.
+    """Return the dependencies of a service of `stack`; `services` are those of the file. Raises InvalidStackFile.
 
-    Docker's `stack deploy` never looks at what is named here, so a name that is wrong is only warned of.
+    Docker's `stack deploy` ignores these names, so an unknown one is only a warning.
     """
     found = (
         _dependency(entry, name, stack=stack, services=services, warnings=warnings) for name, entry in _entries(service)
@@ -40,10 +40,10 @@ def dependencies_of(
 
 
 def ordered(services: Section, specs: Sequence[ServiceSpec], warnings: list[str]) -> list[ServiceSpec]:
-    """Return the specs without dependencies in a circle, which would keep all in it from starting; warn of those.
+    """Return the specs without cyclic dependencies, which would keep the cycle from starting, and warn of them.
 
-    Warns of a service, too, that is waited for until it has completed, and never ends for good. `specs` are those of
-    the entries, in their order.
+    Also warns when a service is awaited until it completes but always restarts. `specs` are in the order of the
+    entries.
     """
     names = {spec.name: name for name, spec in zip(services.table.entries, specs, strict=True)}
     of_name = {spec.name: spec for spec in specs}
@@ -95,7 +95,7 @@ def says_more_than_names(depends_on: Node) -> bool:
 
 
 def _entries(service: Section) -> Iterator[tuple[str, Section]]:
-    """Yield each service that is named, with what is said of it."""
+    """Yield each named service with its options."""
     node = service.get(KEY)
     if isinstance(node, Table):
         said = service.section(KEY)

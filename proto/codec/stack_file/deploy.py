@@ -74,7 +74,7 @@ _ORDERS = {"stop-first": UpdateOrder.STOP_FIRST, "start-first": UpdateOrder.STAR
 
 @dataclass(frozen=True)
 class Deployment:
-    """What `deploy:` says, ready to go into a ServiceSpec."""
+    """The parsed `deploy:` section, ready to go into a ServiceSpec."""
 
     mode: ServiceMode
     resources: ResourceRequirements
@@ -89,7 +89,7 @@ class Deployment:
 
 
 def deployment_of(service: Section, warnings: list[str]) -> Deployment:
-    """Return the service's deployment, Swarm's defaults where nothing is said. Raises InvalidStackFile."""
+    """Return the service's deployment, with Swarm's defaults for missing keys. Raises InvalidStackFile."""
     deploy = service.section("deploy")
     deploy.check_keys(DEPLOY, warnings)
     return Deployment(
@@ -107,7 +107,7 @@ def deployment_of(service: Section, warnings: list[str]) -> Deployment:
 
 
 def _word(section: Section, key: str, choices: Mapping[str, T], default: T) -> T:
-    """As `Section.choice`, for the keys of which Docker takes an empty text, as `${MODE}` may leave, as the default."""
+    """Like `Section.choice`, for keys where Docker treats an empty text (an unset `${MODE}`) as the default."""
     node = section.get(key)
     return default if isinstance(node, Scalar) and not node.text else section.choice(key, choices, default)
 

@@ -24,7 +24,7 @@ EXPANDED_CHARACTERS_MAX = 16 * 1024**2
 """Of all values once every alias is expanded, and again of all that variables add."""
 
 COMPLAINTS_MAX = 30
-"""Told at once; what comes after them is not looked for."""
+"""The most errors reported at once. Checking stops after that many."""
 
 _NULLS = frozenset({"", "~", "null", "Null", "NULL"})
 _TAGS = frozenset(f"tag:yaml.org,2002:{name}" for name in ("str", "int", "float", "bool", "null", "seq", "map"))
@@ -32,7 +32,7 @@ _TAGS = frozenset(f"tag:yaml.org,2002:{name}" for name in ("str", "int", "float"
 
 @dataclass(frozen=True)
 class Place:
-    """Where something stands; lines and columns count from 1."""
+    """A position in a file; lines and columns count from 1."""
 
     file: str
     line: int
@@ -77,7 +77,7 @@ class Sequence:
 
 @dataclass(frozen=True)
 class Table:
-    """A YAML mapping; `keys` says where each key stands."""
+    """A YAML mapping; `keys` has the position of each key."""
 
     entries: Mapping[str, "Node"]
     keys: Mapping[str, Place]
@@ -93,7 +93,7 @@ def failure(place: Place, message: str, remedy: str = "") -> InvalidStackFile:
 
 
 def raise_together(found: Iterable[InvalidStackFile]) -> None:
-    """Raise the complaints as one, a line each, so that a file need not be tried once for each."""
+    """Raise the errors as one, a line each, so that the user need not fix them one run at a time."""
     complaints = list(islice(found, COMPLAINTS_MAX))
     if complaints:
         remedies = dict.fromkeys(complaint.remedy for complaint in complaints if complaint.remedy)
@@ -149,7 +149,7 @@ def _yaml_remedy(text: str, place: Place) -> str:
     if "\t" in line[: len(line) - len(line.lstrip())]:
         return "YAML is indented with spaces: replace the tab."
     if any("\N{NO-BREAK SPACE}" in each for each in near):  # what it is taken for goes on in the next line
-        return "Here is a no-break space, which looks like a blank and is none: type it anew."
+        return "This is a no-break space, which only looks like a blank: replace it with a normal space."
     if line.startswith("```"):
         return "Remove the lines with ```: they belong to the page that the file was copied from."
     return "Check the indentation, the colons and the quotes around this place."

@@ -1,11 +1,11 @@
-"""Files with values for variables, as Docker Compose reads its `.env` and what a service's `env_file:` names (pure).
+r"""Parse variable files as Docker Compose does, for `.env` and a service's `env_file:` (pure).
 
-    NAME=value  # why       white space around the value and a comment after it do not count
-    NAME='as it is'         of escapes only \\' counts
-    NAME="with ${OTHER}"    and \\n, \\t, \\" and the like; \\$ is a dollar sign
-    export NAME=value       NAME: value       NAME alone: as in the environment
+    NAME=value  # why       white space around the value and a trailing comment are ignored
+    NAME='as it is'         the only escape is \\'
+    NAME="with ${OTHER}"    also \\n, \\t, \\" and the like; \\$ is a dollar sign
+    export NAME=value       NAME: value       NAME alone: taken from the environment
 
-A quoted text may have several lines. Elsewhere a dollar sign that begins no variable is one.
+A quoted value may span lines. A dollar sign that starts no variable is literal.
 """
 
 import re

@@ -1,4 +1,4 @@
-"""A service's `ports`, short and long spelling, to the model."""
+"""Parse a service's `ports`, in short and long syntax."""
 
 from pyswarm.proto.codec.ports import (
     PORT_MAX,

@@ -1,4 +1,4 @@
-"""A service's `healthcheck`, `readiness` and `pre_stop`, to the model."""
+"""Parse a service's `healthcheck`, `readiness` and `pre_stop`."""
 
 from pyswarm.proto.codec.stack_file.document import Scalar, Sequence, Table, failure
 from pyswarm.proto.codec.stack_file.reader import Section

@@ -56,7 +56,7 @@ class Interpolation:
             if "$" not in node.text:
                 return node
             parts, gaps = self._parts(node.text, node.place)
-            # What came out of a variable is text: whoever wants a number reads it from there.
+            # A substituted value is text; the reader of the key converts it if it needs a number.
             return replace(node, text="".join(parts), is_plain=False, gaps=gaps)
         if isinstance(node, Sequence):
             return Sequence(tuple(self.tree(item) for item in node.items), node.place, node.extent)
@@ -69,7 +69,7 @@ class Interpolation:
     def _parts(
         self, text: str, place: Place, depth: int = 0, *, is_lenient: bool = False
     ) -> tuple[list[str], tuple[int, ...]]:
-        """Return the text in pieces, and after how many characters of them a variable without a value has left none."""
+        """Return the text's parts, and the offsets at which an unset variable expanded to nothing."""
         if depth > _NESTING_MAX:
             raise failure(place, "variables nested too deeply", _REMEDY)
         # With such a sign only braces make a variable: `$05$abc` is no `$abc` either.

@@ -1,7 +1,7 @@
-"""Fill in the placeholders for a service's own labels: `{{index .Service.Labels "NAME"}}`, `{{.Service.Labels.NAME}}`.
+"""Expand placeholders for a service's own labels: `{{index .Service.Labels "NAME"}}`, `{{.Service.Labels.NAME}}`.
 
-Swarm does so on the node. The file says all labels, so here it is done when the file is read, and the service is stored
-with their values. Other placeholders are left to the node (`proto/codec/placeholders.py`).
+Swarm expands them on the node. Since the file defines all labels, they are expanded here when it is parsed, and the
+service is stored with their values. Other placeholders are left to the node (`proto/codec/placeholders.py`).
 """
 
 import re
@@ -15,7 +15,7 @@ from pyswarm.proto.codec.stack_file.reader import Section
 from pyswarm.proto.model.spec import ContainerSpec, Mount
 
 CHARACTERS_MAX = 64 * 1024
-"""What is filled into one service in all: a small file could name a long label so often that no memory holds it."""
+"""The total expansion per service: a small file could otherwise repeat a long label until memory runs out."""
 
 _IMAGE_LABEL = "com.docker.stack.image"
 """`docker stack deploy` gives it to every service."""
@@ -43,7 +43,7 @@ def with_labels_filled_in(
 
 
 class _Filling:
-    """The labels of one service, and what has been asked of them."""
+    """Expands the labels of one service, and tracks the missing ones and the total size."""
 
     def __init__(self, labels: Mapping[str, str], service: Section) -> None:
         self._labels = labels

@@ -1,4 +1,4 @@
-"""A service's `logging:` section → a LogDriver. Whether the driver and its options exist is for `validate` to say."""
+"""Parse a service's `logging:` section into a LogDriver. Spec validation checks the driver and its options."""
 
 from pyswarm.proto.codec.stack_file.document import failure
 from pyswarm.proto.codec.stack_file.reader import Section

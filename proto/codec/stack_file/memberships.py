@@ -1,6 +1,6 @@
-"""Which networks the services of a file are on, and by which names: `networks`, `network_mode` and `links`.
+"""Parse each service's networks and aliases: `networks`, `network_mode` and `links`.
 
-`docker stack deploy` never looks at the latter two, so what cannot be carried out of them is only warned of.
+`docker stack deploy` ignores the latter two, so values that cannot be applied are only warnings.
 """
 
 from collections import defaultdict
@@ -22,9 +22,9 @@ _Uses = dict[str, NetworkReference]
 
 
 class Memberships(Struct, frozen=True):
-    """`of_service` is by the keys of the services. `external` says where a network is named that has to be there.
+    """`of_service` is keyed by service. `external` has the position of each network that must already exist.
 
-    `is_implied`: the file says nothing under `networks`, so it can be deployed without any.
+    `is_implied`: the file has no `networks`, so it can be deployed without any.
     """
 
     of_service: Mapping[str, tuple[NetworkReference, ...]]
@@ -34,7 +34,7 @@ class Memberships(Struct, frozen=True):
 
 
 def memberships_of(top: Section, *, stack: str, warnings: list[str]) -> Memberships:
-    """Return what the file says of networks. Raises InvalidStackFile."""
+    """Return the file's networks and who is attached to them. Raises InvalidStackFile."""
     declared = declared_networks(top, stack=stack, warnings=warnings)
     services = top.section("services")
     entries = {name: services.section(name) for name in services.table.entries}
@@ -90,7 +90,7 @@ def _lost_with(mode: str, service: Section) -> str:
 
 
 def _named(service: Section, declared: Mapping[str, Declared]) -> Iterator[tuple[str, Section]]:
-    """Yield the key of each network that the service is on, with what it says of it."""
+    """Yield the key of each network that the service is on, with its options."""
     node, path = service.get("networks"), service.name("networks")
     if not _has_networks(service):
         found = [(DEFAULT, service.place, Section(Table({}, {}, service.place), path))]

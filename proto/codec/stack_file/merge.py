@@ -1,7 +1,7 @@
-"""Several files → one tree, key by key; the later file wins.
+"""Merge several Compose files into one tree, key by key; the later file wins.
 
-Mappings merge, lists are joined without repeating a value, a command or a network's subnets are replaced as a whole.
-Ports and mounts are joined, and settled by `latest` once it is known when two of them are the same.
+Mappings are merged, lists are joined without duplicates, and a command or a network's subnets are replaced whole. Ports
+and mounts are joined here; `latest` drops overridden ones after they have been parsed.
 """
 
 from collections import abc
@@ -21,9 +21,9 @@ _NAMING = _PAIRS | {"services", "secrets", "configs", "volumes", "depends_on", "
 
 
 def merge_tables(base: Table, later: Table, *, has_names: bool = False) -> Table:
-    """Return both; nothing is checked here, since each value keeps its place for a later complaint.
+    """Merge two mappings. Nothing is validated here, since each value keeps its position for later errors.
 
-    With `has_names` the keys are names, which say nothing of how their values merge.
+    With `has_names` the keys are user-chosen names, which do not affect how their values merge.
     """
     entries = dict(base.entries)
     keys = dict(base.keys)

@@ -1,4 +1,4 @@
-"""`volumes:` and `tmpfs:` of a service, to the model. What the file's volumes are is `volumes.py`'s to say."""
+"""Parse a service's `volumes:` and `tmpfs:`. `volumes.py` parses the top-level volume definitions."""
 
 import posixpath
 from collections.abc import Callable
@@ -27,11 +27,11 @@ _SET_IT = "Set it, name a file that does (--env-file .env), or write what it is 
 _ON_EVERY_NODE = "Write an absolute path that exists on every node."
 
 _WITHOUT_EFFECT = frozenset({"z", "Z", "cached", "delegated", "consistent"})
-"""Options for SELinux and for desktops, which Docker's `stack deploy` passes over."""
+"""Options for SELinux and Docker Desktop, which Docker's `stack deploy` ignores."""
 
 
 _TMPFS_AS_ALWAYS = frozenset({"", "rw", "nosuid", "nodev", "noexec", "mode=1777"})
-"""What a tmpfs is without being told."""
+"""The options that every tmpfs has by default."""
 _TMPFS_MODE = 0o1777
 
 
@@ -172,7 +172,7 @@ def _short_mount(service: Section, node: Node, sources: Sources, warnings: list[
 
 
 def _reach(propagation: str) -> int:
-    """Of several propagations, that counts which lets most through."""
+    """Rank a propagation mode. If several are given, the most permissive one wins."""
     return ("private", "slave", "shared").index(propagation.removeprefix("r"))
 
 

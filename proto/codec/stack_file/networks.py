@@ -1,6 +1,6 @@
-"""`networks:` at the top of the file, to the model: what the networks are called in the cluster, and what they are.
+"""Parse the top-level `networks:`: each network's name in the cluster, and its spec.
 
-Which of them a service is on is said by memberships.py. Only those that a service is on are made, and judged.
+memberships.py determines which services use them. Only networks in use are validated and created.
 """
 
 from collections.abc import Collection, Iterator, Mapping
@@ -19,7 +19,7 @@ DEFAULT = "default"
 """The network of the services that name none."""
 
 FOR_DOCKER = {"enable_ipv6": "x-enable-ipv6", "ipam": "x-ipam"}
-"""Under which keys `stack config` keeps what `docker stack deploy` would refuse, and leaves alone there."""
+"""The `x-` keys under which `stack config` writes what `docker stack deploy` would otherwise reject."""
 
 BRIDGE_OPTIONS = "com.docker.network.bridge."
 

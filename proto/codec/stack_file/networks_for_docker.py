@@ -1,7 +1,7 @@
-"""`networks:` at the top of a merged tree, as `docker stack deploy` takes them and as they are meant here.
+"""Rewrite the top-level `networks:` so that `docker stack deploy` accepts them and pyswarm reads them the same.
 
-Docker's schema knows less of networks than Compose does. What it would refuse moves to keys that begin with `x-`, which
-it leaves alone and networks.py reads.
+Docker's schema has fewer network keys than Compose. Keys that it would reject move to `x-` keys, which Docker ignores
+and networks.py reads.
 """
 
 from collections.abc import Callable, Mapping

@@ -1,4 +1,4 @@
-"""Stack files → the services of a stack, checked as the store will check them."""
+"""Parse Compose files into the services of a stack, validated by the same rules as the store applies."""
 
 from collections.abc import Collection, Mapping, Sequence
 from errno import ENOENT
@@ -32,10 +32,10 @@ from pyswarm.proto.model.spec import ServiceSpec
 
 
 class StackFile(Struct, frozen=True):
-    """The services in the files' order, the secrets, configs and networks to create, and what the author should know.
+    """The services in file order, the secrets, configs and networks to create, and warnings for the author.
 
-    `external_networks` have to be there; they come with the place that names them. `implies_networks`: the files say
-    nothing under `networks`.
+    `external_networks` must already exist; each comes with the position that names it. `implies_networks`: the files
+    have no `networks`.
     """
 
     services: tuple[ServiceSpec, ...]

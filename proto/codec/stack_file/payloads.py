@@ -1,6 +1,6 @@
-"""`secrets:` and `configs:`, at the top of the file (what there is) and in a service (what it uses).
+"""Parse `secrets:` and `configs:`: the top-level definitions, and a service's references to them.
 
-Pure: what a secret holds is named here (a file, a variable, the text itself) and read by whoever deploys.
+Pure: this only records the source of the content (a file, a variable or inline text); the caller reads files.
 """
 
 from collections.abc import Mapping
@@ -20,7 +20,7 @@ What = Literal["secrets", "configs"]
 
 
 class StackData(Struct, frozen=True):
-    """A secret or config that the stack brings along. Either `content` is set, or `file` names what to read."""
+    """A secret or config that the stack defines. Either `content` is set, or `file` names what to read."""
 
     name: str
     labels: Mapping[str, str]
@@ -38,7 +38,7 @@ class Known(Struct, frozen=True):
 
 
 def known_of(top: Section, what: What, *, stack: str, environment: Mapping[str, str], warnings: list[str]) -> Known:
-    """Return what the top of the file says. Raises InvalidStackFile."""
+    """Return the top-level definitions. Raises InvalidStackFile."""
     section = top.section(what)
     names, brought = {}, []
     for key in section.table.entries:

@@ -1,7 +1,7 @@
-"""What a service asks for beyond an ordinary container: privileges, devices, GPUs, namespaces, tuning; to the model.
+"""Parse a service's privileges, devices, GPUs, namespaces and cgroup tuning.
 
-A key that was once ignored (`../once_ignored.py`) may hold anything in files that run: what cannot be carried out of it
-is a warning. In all others it is an error.
+A key that was formerly ignored (`once_ignored.py`) may hold anything in files that already deploy, so a value that
+cannot be applied is a warning. For all other keys it is an error.
 """
 
 from collections.abc import Callable, Iterator
@@ -36,7 +36,7 @@ _RATES = {
 
 
 def with_powers(container: ContainerSpec, service: Section, read_text: ReadText, warnings: list[str]) -> ContainerSpec:
-    """Return the container with what the service's keys say. Raises InvalidStackFile."""
+    """Return the container with these keys of the service applied. Raises InvalidStackFile."""
     asked = ContainerSpec(image="any")
     for key, change in _lenient_changes(service, read_text):
         try:

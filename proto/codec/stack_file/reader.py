@@ -1,7 +1,7 @@
-"""Typed access to the tree: each getter says what it wanted, and where it found something else.
+"""Typed access to the YAML tree. A getter's error states the expected type, the actual value and its position.
 
-A `Section` is a mapping with the path that led to it, so that complaints read
-`web.yaml:7:15: services.web.deploy.replicas must be a whole number, not "many"`.
+A `Section` is a mapping with the path that led to it, so that errors read `web.yaml:7:15: services.web.deploy.replicas
+must be a whole number, not "many"`.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
@@ -31,7 +31,7 @@ class Section:
         self.place = table.place
 
     def check_keys(self, vocabulary: Vocabulary, warnings: list[str]) -> None:
-        """Refuse what is unknown or not carried out; warn of what is known to be without effect."""
+        """Reject unknown and unsupported keys, and warn of ignored ones."""
         raise_together(self.refusals(vocabulary))
         for key in self.table.entries:
             if key in vocabulary.ignored:
@@ -39,7 +39,7 @@ class Section:
                 warnings.append(f"{place}: {name} is ignored: {vocabulary.ignored[key]}")
 
     def refusals(self, vocabulary: Vocabulary) -> Iterator[InvalidStackFile]:
-        """Yield a complaint for each key that is unknown or not carried out."""
+        """Yield an error for each unknown or unsupported key."""
         for key, value in self.table.entries.items():
             place, name = self.table.keys[key], self.name(key)
             if key in vocabulary.refused:
@@ -195,7 +195,7 @@ class Section:
 
 
 def describe(node: Node) -> str:
-    """Return what a value is, for the end of a complaint."""
+    """Describe a value for the end of an error message."""
     if isinstance(node, Table):
         return "a mapping"
     if isinstance(node, Sequence):

@@ -1,7 +1,7 @@
-"""What several files come to, without the list entries that a later one replaces.
+"""Drop the list entries of a merged tree that a later file overrides.
 
-Which ports, mounts, secrets and configs are the same shows once their texts are read: where services are made of them,
-each section sees to it itself. Here it is done to the tree, so that it can be written as one file.
+Whether two ports, mounts, secrets or configs are the same shows only after parsing them, so each section's parser does
+this itself when building services. This module does it on the tree, so that it can be written as one file.
 """
 
 from collections.abc import Callable, Hashable, Iterable
@@ -15,7 +15,7 @@ Keys = Iterable[Hashable]
 
 
 def settled(top: Table) -> Table:
-    """Return the merged tree with the lists of each service settled."""
+    """Return the merged tree without the overridden entries in each service's lists."""
     services = top.entries.get("services")
     if not isinstance(services, Table):
         return top

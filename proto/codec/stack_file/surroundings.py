@@ -1,4 +1,4 @@
-"""What a service's containers see around them: name servers, other hosts, kernel settings, limits; to the model."""
+"""Parse a service's DNS settings, `extra_hosts`, `sysctls` and `ulimits`."""
 
 from pyswarm.proto.codec.stack_file.document import Node, Scalar, Sequence, Table, failure
 from pyswarm.proto.codec.stack_file.reader import Section

@@ -1,7 +1,7 @@
-"""A tree → YAML text that reads as the same tree, also for Docker.
+"""Serialize a tree to YAML that parses back to the same tree, also in Docker.
 
-Docker checks a file against a schema before it reads it: a replica count must be a number there and a user a text,
-however it was written here. `"22:22"` was text, and is no number afterwards either.
+Docker validates a file against a schema first: a replica count must be a number and a user a string, however they were
+written here. A string such as `"22:22"` stays a string.
 """
 
 from collections.abc import Iterator
@@ -49,7 +49,7 @@ _NOT_FOR_DOCKER = frozenset(
     {"name", "version", f"{_SERVICE}.attach", f"{_SERVICE}.develop"}
     | {f"{_SERVICE}.ports.*.{key}" for key in ("app_protocol", "host_ip", "name")}
 )
-"""What changes nothing here, and is refused there. With a `version`, Docker refuses all that came after it."""
+"""Keys that have no effect here and that Docker rejects. With a `version`, Docker rejects all newer keys."""
 
 
 def text_of(tree: Node, *, has_variables: bool) -> str:

@@ -1,6 +1,6 @@
-"""A service's environment: `env_file:` and `environment:`, and what they pass on from outside.
+"""Parse a service's environment: `env_file:`, `environment:`, and variables passed through from outside.
 
-Pure: the files are read by the function that is handed in.
+Pure: the caller supplies the function that reads files.
 """
 
 from collections.abc import Callable, Iterator, Mapping

@@ -1,7 +1,7 @@
-"""Every key of Compose version 3, and what becomes of it: carried out, ignored with a warning, or refused.
+"""Every key of Compose version 3, and whether it is supported, ignored with a warning, or rejected.
 
-Nothing is ignored silently. The warnings are for the keys that Docker's own `stack deploy` ignores too;
-a key that Docker carries out and we do not is refused, because the service would not be what was asked for.
+Nothing is ignored silently. The warnings are for keys that Docker's `stack deploy` ignores too. A key that Docker
+applies and pyswarm does not is rejected, because the service would differ from what was requested.
 """
 
 from collections.abc import Mapping
@@ -211,4 +211,4 @@ NETWORK_USE = Vocabulary(
         "priority": _BY_NAME,
     },
 )
-"""What a service says of a network that it is on."""
+"""A service's options for one of its networks."""

@@ -1,6 +1,7 @@
-"""`volumes:` at the top of the file, to the model: what the volumes are called on the nodes, and what they are.
+"""Parse the top-level `volumes:`: each volume's name on the nodes, and its spec.
 
-Without options a volume is a directory of each node that runs a task which has it: tasks on two nodes have two of them.
+Without options, a volume is a local directory on each node that runs a task using it, so tasks on two nodes have
+separate copies.
 """
 
 from collections.abc import Mapping
@@ -26,7 +27,7 @@ Volumes = Mapping[str, DeclaredVolume]
 
 
 def volumes_of(top: Section, *, stack: str, warnings: list[str]) -> Volumes:
-    """Return what the top of the file says. Raises InvalidStackFile."""
+    """Return the top-level volume definitions. Raises InvalidStackFile."""
     section = top.section("volumes")
     return {key: _volume(section, key, stack, warnings) for key in section.table.entries}
 
@@ -38,7 +39,7 @@ def _volume(section: Section, key: str, stack: str, warnings: list[str]) -> Decl
     name = entry.text("name") or (key if is_external else f"{stack}_{key}")
     if isinstance(entry.get("external"), Table):
         name = entry.section("external").text("name") or name
-    if not has_placeholder(name):  # else it is judged with the service
+    if not has_placeholder(name):  # otherwise it is validated with the service
         try:
             check_volume_name(name)
         except InvalidArgument as error:
@@ -51,7 +52,7 @@ def _volume(section: Section, key: str, stack: str, warnings: list[str]) -> Decl
 
 
 def _check_external(entry: Section, warnings: list[str]) -> None:
-    """What a volume is that was made by hand is not the file's to say."""
+    """An external volume was created by hand, so the file cannot define its options."""
     keys = entry.table.keys
     if entry.get("driver_opts") is not None:
         remedy = "Remove it, or remove external: nodes make the volume themselves then."
