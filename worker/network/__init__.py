@@ -1,28 +1,23 @@
-"""A node's network: what its containers are joined to, and how packets get to those of other nodes.
+"""A node's container networking: what containers are attached to, and how packets reach other nodes.
 
-The agent calls `networks.py` alone. What managers tell becomes `views.py`, which `view_file.py` keeps over a restart
-and `following.py` hands to each part. A part compares the kernel with the views, does what differs, and looks now and
-then whether others have broken anything (`looking.py`).
+The agent calls only `networks.py`. Updates from the managers become `views.py`, which `view_file.py` persists across
+restarts and `view_sync.py` passes to each component. A component compares the kernel with the views, applies the
+difference, and periodically repairs what other programs have changed (`periodic_repair.py`).
 
-    firewall/   keeps other machines out of containers and from routing through the node
-    machine/    the bridge to the world, published ports, fences; called through `node_network.py`
-    mesh/       published ports whose tasks are on other nodes; run by the machine's side
-    overlay/    one namespace that routes all networks and deals out virtual addresses
-    own/        containers of one's own: their links, ports and names, with or without a cluster
-    path/       the way to other nodes: who may send, encryption, whether peers are heard
+    firewall/     keeps other machines out of containers and from routing through the node
+    host/         the bridge to the outside, published ports, isolation rules; called through `host_network.py`
+    mesh/         the routing mesh: published ports whose tasks are on other nodes; run by the host side
+    overlay/      one namespace that routes all networks and load-balances virtual IPs
+    standalone/   standalone containers: their links, ports and names, with or without a cluster
+    datapath/     the path to other nodes: who may send, encryption, and reachability probes
+    kernel/       namespaces, netlink framing, nftables, conntrack and ethtool; decides nothing
+    rtnetlink/    links, addresses, neighbours and routes; decides nothing
 
-`wiring.py` decides which links a container gets, `connected.py` makes those that are added by hand, `own_name.py` leads
-published ports to its first address, `held_back.py` keeps networks with one subnet from meeting, and `data_path.py` and
-`tunnel.py` are what overlay and mesh share.
-`backend_filter.py` hides backends on unreachable nodes from the parts. The periodic repair uses `link_state.py`,
-`container_ends.py` and `nft_monitor.py`, and `health.py` turns its failures into a node condition.
-The other modules talk to the kernel and decide nothing:
+`container_links.py` decides which links a container gets, `connected.py` creates those from `network connect`,
+`hostname_ports.py` directs published ports to a container's first address, `subnet_overlap.py` keeps networks with
+overlapping subnets apart, and overlay and mesh share `tunnel_addressing.py` and `tunnel.py`. `backend_filter.py` hides
+backends on unreachable nodes from the components. The periodic repair uses `link_state.py`, `container_ends.py` and
+`kernel/nft_monitor.py`, and `health.py` turns its failures into a node condition.
 
-    namespaces.py                              network namespaces
-    rtnetlink/, routes.py                      links, addresses, neighbours, routes
-    nft.py, scripts.py, nftnetlink.py          the packet filter: by scripts, and encoded by hand
-    conntrack.py, conversation.py, dumps.py    tracked connections, lists of tables and of listeners
-    netlink.py, netfilter.py                   the framing and the sockets beneath those
-
-Names are in `worker/names`. Addresses on networks are handed out by the managers, or `worker/local/networks`.
+DNS is in `worker/dns`. Addresses are allocated by the managers, or by `worker/standalone/networks`.
 """

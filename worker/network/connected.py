@@ -1,7 +1,7 @@
-"""Links for containers of this node that were connected to a network by hand (`pyswarm network connect`).
+"""Links for tasks of this node that were connected to a network manually (`pyswarm network connect`).
 
-Managers tell of each as an endpoint without a service. It is plugged in while they do. Containers of one's own are
-plugged by `own/`.
+The managers send each as an endpoint without a service, and it stays attached for as long as they do. Standalone
+containers are attached by `standalone/`.
 """
 
 import asyncio
@@ -22,7 +22,7 @@ from pyswarm.worker.network.wiring import Wish, free_link, link_name
 
 
 class Connected:
-    """A `Follower`, behind the parts that it calls. `wishes` are those of the node's containers as they come and go."""
+    """A `Follower` that runs after the components it calls. `requests` is a live view of the node's containers."""
 
     def __init__(self, machine: NodeNetwork, overlay: Overlay, names: Names, wishes: Mapping[str, Wish]) -> None:
         self._machine = machine
@@ -32,7 +32,7 @@ class Connected:
         self._wanted: dict[str, dict[str, str]] = {}
         """By container: its address on each network that it was connected to."""
         self.of_own: set[tuple[str, str]] = set()
-        """Container and network of the places that managers keep for this node's containers of one's own."""
+        """Container and network of the endpoints that the managers hold for this node's standalone containers."""
 
     def of(self, id: str) -> dict[str, str]:
         """Return a container's address on each network that it was connected to."""
@@ -67,7 +67,7 @@ class Connected:
                 await self._connect(endpoint.container_id)
 
     async def _restore(self, wish: Wish, plugged: Collection[str], views: Views) -> None:
-        """Give a container those of its own links that were deleted while no worker ran: the overlay knows of none."""
+        """Recreate a container's links that were deleted while no worker ran, of which the overlay knows nothing."""
         namespace = self._machine.namespace_of(wish.id)
         for number, place in enumerate(wish.places):
             is_missing = place.network_id not in plugged and place.network_id in views.networks
@@ -78,10 +78,10 @@ class Connected:
                 )
 
     async def _connect(self, id: str) -> None:
-        """Give a container what it lacks of its wanted links, and names if it had no network of its own."""
+        """Create a container's missing links, and give it DNS if it started without a network."""
         wish, namespace = self._wishes.get(id), self._machine.namespace_of(id)
         if wish is None or not namespaces.is_pinned(namespace):
-            return  # it has ended, and managers are about to hear of it
+            return  # it has exited, which is about to be reported to the managers
         plugged = (await self._overlay.plugged()).get(id, ())
         for network_id, address in self._wanted[id].items():
             if network_id not in plugged:
@@ -102,7 +102,7 @@ class Connected:
         await self._overlay.unplug(id, network_id=network_id)
         self._wanted.get(id, {}).pop(network_id, None)
         if self._wanted.get(id):
-            await self._connect(id)  # its questions may leave by another link now
+            await self._connect(id)  # its DNS queries may leave by another link now
             return
         self._wanted.pop(id, None)
         if id not in self._wishes or not self._wishes[id].places:
@@ -120,14 +120,14 @@ def _of_own(endpoints: Iterable[Endpoint | None], network_id: str, views: Views)
 
 
 def asking_address() -> str:
-    """Return the address that questions for names come from in the calling thread's namespace."""
+    """Return the source address of DNS queries in the calling thread's namespace."""
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as asking:
         asking.connect((OWN_RESOLVER, 53))  # chooses a route, and sends nothing
         return str(asking.getsockname()[0])
 
 
 def machines_servers() -> list[str]:
-    """Return the name servers that a container without a network may have been given."""
+    """Return the DNS servers that a container without a network may have been given."""
     servers: list[str] = []
     for file in RESOLVER_FILES:
         with suppress(FileNotFoundError):

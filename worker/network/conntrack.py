@@ -1,10 +1,9 @@
-"""One door to the kernel's memory of conversations (conntrack): read it, and have single ones forgotten.
+"""conntrack over netlink: list tracked connections and delete single entries.
 
-The packet filter deals out only the first packet of a conversation; all others follow what conntrack remembers, and a
-sender that never pauses for half a minute keeps it remembering. Which conversations are astray, others decide. For each
-question the kernel walks its whole table, which all namespaces share, and tells only of what is asked for.
-TCP connections that both ends have closed are left out.
-Formats: linux/netfilter/nfnetlink.h, linux/netfilter/nfnetlink_conntrack.h.
+The packet filter load-balances only the first packet of a flow; all others follow its conntrack entry, which lasts as
+long as the sender never pauses for half a minute. Callers decide which entries are stale. For each query the kernel
+walks its whole table, which all namespaces share, and returns only the matches. TCP connections that both ends have
+closed are omitted. Formats: linux/netfilter/nfnetlink.h, linux/netfilter/nfnetlink_conntrack.h.
 """
 
 import errno
@@ -46,9 +45,9 @@ class Conntrack:
     def conversations(
         self, port: int, *, protocol: str = "udp", family: int = socket.AF_INET, only_unanswered: bool = False
     ) -> list[Conversation]:
-        """Return the conversations that were begun with a packet to `port`, or with 0 to any."""
+        """Return the entries whose first packet went to `port`, or with 0 to any port."""
         unanswered = attribute(_STATUS, bytes(4)) + attribute(_STATUS_MASK, struct.pack("!I", _SEEN_REPLY))
-        # A kernel before 5.8 does not know the filter and tells of all; that by status it knows since 5.15.
+        # Kernels before 5.8 ignore the filter and return everything; filtering by status needs 5.15.
         told = self._dumped(family, _wanted(protocol, port) + (unanswered if only_unanswered else b""))
         return [
             found
@@ -57,12 +56,12 @@ class Conntrack:
         ]
 
     def marked(self, mark: int, mask: int) -> list[Conversation]:
-        """Return the conversations, over IPv4 and IPv6, whose mark has the bits of `mark` within `mask`."""
+        """Return the IPv4 and IPv6 entries whose mark has the bits of `mark` within `mask`."""
         wanted = attribute(_MARK, struct.pack("!I", mark)) + attribute(_MARK_MASK, struct.pack("!I", mask))
         return list(self._dumped(socket.AF_UNSPEC, wanted))
 
     def forget(self, conversation: Conversation) -> None:
-        """Have the next packet be dealt with as a first one. Does nothing when the conversation is over."""
+        """Delete an entry, so that the next packet is treated as a first one. Does nothing if it is gone."""
         body = _HEAD.pack(family_of(conversation.address), 0, 0) + conversation.key
         code = netfilter.refusal(self._socket, netlink.message(_DELETE, netlink.REQUEST, 2, body))
         if code not in (0, errno.ENOENT):

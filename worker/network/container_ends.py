@@ -34,7 +34,7 @@ class ContainerEnd(NamedTuple):
 
 
 class ContainerEnds:
-    """For the veth pairs whose outer ends are in the calling thread's namespace, which is also that of `door`.
+    """For the veth pairs whose outer ends are in the calling thread's namespace, which is also that of `rtnl`.
 
     A pair is known by the name of its outer end. Methods block: call them from one thread.
     """

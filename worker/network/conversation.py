@@ -1,14 +1,14 @@
-"""What the kernel remembers of packets between two ends, as a value (pure). conntrack.py reads and forgets it."""
+"""A conntrack entry as a value (pure). conntrack.py lists and deletes entries."""
 
 from msgspec import Struct
 
 
 class Conversation(Struct, frozen=True):
-    """All packets of a conversation go the way of the first.
+    """One tracked flow; all its packets take the same path as the first.
 
-    The first went from `source` to `address` and `port`; the partner is whom it was dealt to, which is the same unless
-    a rule said otherwise. `protocol` is "tcp", "udp", "sctp" or a number; ports are 0 where it has none. `key` is the
-    kernel's name for the conversation.
+    The first went from `source` to `address` and `port`; the backend is its destination after DNAT, the same unless a
+    rule changed it. `protocol` is "tcp", "udp", "sctp" or a number; ports are 0 where it has none. `key` identifies the
+    entry to the kernel.
     """
 
     address: str

@@ -1,4 +1,4 @@
-"""Numbers that the parts of a node's data path agree on, among each other and with other nodes (pure)."""
+"""VNIs, tunnel addresses and overheads that the data path's components and all nodes agree on (pure)."""
 
 from ipaddress import IPv4Address
 from typing import Final
@@ -12,7 +12,7 @@ _STAND_INS = int(IPv4Address("240.0.0.0"))
 
 
 def stand_in(node_number: int) -> str:
-    """Return the address that stands for a node in tunnels. Nobody routes class E, so it collides with nothing."""
+    """Return the address that represents a node inside tunnels. Class E is not routed, so it collides with nothing."""
     return str(IPv4Address(_STAND_INS + node_number))
 
 

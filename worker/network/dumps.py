@@ -1,8 +1,8 @@
-"""Lists that are asked of the kernel itself, in the calling thread's namespace, because the usual ways are dear.
+"""Netlink dumps of nftables tables and listening sockets in the calling thread's namespace; the alternatives are slow.
 
-libnftables reads every element of every map before it lists tables, which takes 0.4 s with 20,000 of them. To show the
-sockets that listen, `/proc/net/tcp` walks the table of all connections, which takes 8 ms however few there are.
-Formats: linux/netfilter/nf_tables.h, linux/inet_diag.h.
+libnftables reads every element of every map before it lists tables, which takes 0.4 s with 20,000 of them. To show
+listening sockets, `/proc/net/tcp` walks the table of all connections, which takes 8 ms however few there are. Formats:
+linux/netfilter/nf_tables.h, linux/inet_diag.h.
 """
 
 import errno
@@ -27,7 +27,7 @@ _LISTENING = 1 << 10
 
 
 def tables() -> frozenset[Table]:
-    """Return the packet filter's tables, whoever has made them; none on a kernel without nftables."""
+    """Return all nftables tables, including those of other programs; none on a kernel without nftables."""
     try:
         return frozenset(table for table, _ in _of_nftables(GET_TABLE, ""))
     except OSError as error:
@@ -42,7 +42,7 @@ def has_flowtables() -> bool:
 
 
 class Census:
-    """How many rules each chain of these tables has now, to tell later whether somebody has taken any away."""
+    """A snapshot of the number of rules in each chain of these tables, to detect later whether any were removed."""
 
     def __init__(self, tables: Collection[Table] = ()) -> None:
         self._tables = frozenset(tables)

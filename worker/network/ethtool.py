@@ -1,4 +1,4 @@
-"""Ask and set one switch of a network device, as `ethtool -k` does. Formats: linux/ethtool.h, netdevice(7)."""
+"""Get or set one feature of a network device, like `ethtool -k`. Formats: linux/ethtool.h, netdevice(7)."""
 
 import fcntl
 import socket
@@ -15,7 +15,7 @@ _REQUEST_BYTES = 40
 
 
 def ask(door: socket.socket, link: str, command: int, value: int = 0) -> int:
-    """Return the switch's value. `door` is any socket of the link's namespace. Raises OSError."""
+    """Return the feature's value. `sock` is any socket in the link's namespace. Raises OSError."""
     asked = array("I", (command, value))
     request = struct.pack("16sP", link.encode(), asked.buffer_info()[0])
     fcntl.ioctl(door, _ETHTOOL, request.ljust(_REQUEST_BYTES, b"\0"))

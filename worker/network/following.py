@@ -1,7 +1,7 @@
-"""Keep the parts of a node's network in step with what the managers tell.
+"""Apply network updates from the managers to the components of the node's network.
 
-News that come while the parts are at work are followed together. A part that fails is given no further changes: it
-compares all it has with the views, again and again until that succeeds, and the other parts go on meanwhile.
+Updates that arrive while the components are busy are applied as one batch. A component that fails gets no further
+incremental changes: it does a full resync against the views until that succeeds, while the others continue.
 """
 
 import asyncio
@@ -24,7 +24,7 @@ RETRY_SECONDS = 2.0
 BROKEN_REMEDY = "This is a fault of pyswarm: please report it, with what the log of the node's worker says."
 
 NEWS_WAITING_MAX = 1_000
-"""More of them are made one."""
+"""Beyond this many, pending updates are merged into one."""
 
 
 class Following:
@@ -40,7 +40,7 @@ class Following:
         self._failed: dict[Follower, NetworkTrouble] = {}
         self._waiting: list[News] = []
         self._newest = self.views
-        """The views that the waiting news build on."""
+        """The views that the pending updates apply to."""
         self._has_news = asyncio.Event()
         self._taken = self._followed = 0
         self._progress = asyncio.Condition()
@@ -51,7 +51,7 @@ class Following:
         self._unreachable: frozenset[Way] = frozenset()
 
     async def start(self, own: News | None = None) -> None:
-        """Have the followers compare what there is with what the node was last told, and with its `own` networks."""
+        """Resync the followers with the last stored views, and with the node's local networks in `own`."""
         views = self._file.read() if self._file is not None else Views()
         if own:
             self._held_back.admit(own, Views())
@@ -69,24 +69,26 @@ class Following:
         self._has_news.set()
 
     def set_unreachable(self, ways: frozenset[Way]) -> None:
-        """Have the followers skip the backends behind these ways, for services that have others."""
+        """Have the followers skip the backends behind these paths, for services that have others."""
         if ways != self._unreachable:
             self._unreachable = ways
             self._has_news.set()
 
     async def in_force(self) -> None:
-        """Return once all news that were taken so far have been followed, as far as they can be."""
+        """Return once all updates received so far have been applied, as far as possible."""
         taken = self._taken
         async with self._progress:
             await self._progress.wait_for(lambda: self._followed >= taken)
 
     async def until(self, holds: Callable[[Views], bool]) -> None:
-        """Return once something holds of the views that are in force."""
+        """Return once the applied views satisfy a predicate."""
         async with self._progress:
             await self._progress.wait_for(lambda: holds(self.views))
 
     async def apply(self, own: News) -> None:
-        """Follow news of the node's own networks now, whether or not `run` does. Raises as `HeldBack.admit`."""
+        """Apply an update of the node's local networks now, whether or not `run` runs. Raises as
+        `SubnetOverlaps.admit`.
+        """
         if not own:
             return
         async with self._one_at_a_time:
@@ -94,7 +96,7 @@ class Following:
             await self._follow([own, freed], kept=[freed] if freed else [])
 
     async def forget_cluster(self) -> None:
-        """Keep the node's own networks alone. `run` must not run."""
+        """Keep only the node's local networks. `run` must not be running."""
         async with self._one_at_a_time:
             self._waiting, self._file, self._was_cut_off = [], None, True
             await self._follow(self._held_back.sift([as_news(Views())], self._newest), kept=[])
@@ -110,7 +112,7 @@ class Following:
         return self._held_back.troubles().get(network_id)
 
     async def run(self) -> None:
-        """Follow news until cancelled."""
+        """Apply updates until cancelled."""
         while True:
             with suppress(TimeoutError):
                 async with asyncio.timeout(RETRY_SECONDS if self._failed else None):
@@ -137,7 +139,7 @@ class Following:
         finally:
             self.views = views
             if self._was_cut_off or (self._failed and not kept and changes):
-                self._has_news.set()  # `run` mends it
+                self._has_news.set()  # `run` resyncs
         self._was_cut_off = False
 
     async def _hand_on(self, views: Views, changes: Changes) -> None:
@@ -163,5 +165,9 @@ class Following:
 
     def _note(self, follower: Follower, trouble: NetworkTrouble) -> None:
         if self._failed.get(follower) != trouble:
-            log.error("a part of the network is not in step", part=type(follower).__name__, reason=trouble.what)
+            log.error(
+                "a network component is out of sync with the managers",
+                part=type(follower).__name__,
+                reason=trouble.what,
+            )
         self._failed[follower] = trouble

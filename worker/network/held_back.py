@@ -1,7 +1,7 @@
-"""Keep a network of the cluster and one of this node apart when their subnets overlap (pure).
+"""Keep a cluster network and a local network apart when their subnets overlap (pure).
 
-One namespace routes both, so only one can be in the views. That which has containers here first stays. What managers
-tell of the other is kept aside, and is followed once the way is free.
+One namespace routes both, so only one can be in the views: the one that first has containers here. Updates for the
+other are held back, and applied once the overlap is gone.
 """
 
 from collections.abc import Iterable, Sequence
@@ -15,7 +15,7 @@ from pyswarm.proto.model.network_views import NetworkSettings
 from pyswarm.proto.model.networks import NetworkTrouble
 from pyswarm.worker.network.views import News, Views, after, as_news
 
-_REMEDY = "Stop the containers of the one, or make either network anew with another subnet."
+_REMEDY = "Stop the containers of one network, or recreate either with another subnet."
 
 
 class HeldBack:
@@ -24,7 +24,7 @@ class HeldBack:
         self._held = Views()
 
     def sift(self, told: Sequence[News], views: Views) -> Sequence[News]:
-        """Return what of the managers' news can be followed now."""
+        """Return the parts of the managers' updates that can be applied now."""
         if not self._own and not self._held.networks:
             return told
         passed, place = [], views.place
@@ -38,9 +38,9 @@ class HeldBack:
         return passed
 
     def admit(self, own: News, views: Views) -> News:
-        """Take in news of this node's networks; return those of the cluster's that may come now.
+        """Record an update of local networks; return an update with the cluster networks that are no longer held back.
 
-        Raises FailedPrecondition for a network whose place one of the cluster's has.
+        Raises FailedPrecondition for a local network that overlaps an active cluster network.
         """
         come = {each.id: each.settings for each in own.networks if each.settings is not None}
         for settings in come.values():

@@ -37,7 +37,7 @@ class LinkState(NamedTuple):
 
 
 Repairs = dict[str, list[Request]]
-"""The requests that restore each missing piece, by a description for the log, in the order to send them."""
+"""The requests that restore each missing item, by a description for the log, in the order to send them."""
 
 
 def prefix_route(network: str, prefix_length: int, address: str) -> Route:

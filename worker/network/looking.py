@@ -1,4 +1,4 @@
-"""Look after a part of the network again and again. What a look does is the part's own."""
+"""Run a network component's check and repair periodically, and log what it restored."""
 
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
@@ -15,7 +15,7 @@ _NAMED_MAX = 12
 async def keep_looking(
     look: Callable[[], Awaitable[None]], *, seconds: float, at: str, failures: RepairFailures | None = None
 ) -> None:
-    """Call `look` with pauses of `seconds` until cancelled. No failure ends it: the worker would end with it.
+    """Call `check` every `seconds` until cancelled. No failure ends the loop, since that would end the worker.
 
     `failures` holds the error for as long as the latest call has failed.
     """
@@ -26,11 +26,11 @@ async def keep_looking(
         try:
             await look()
         except (SwarmError, OSError) as error:
-            log.warning(f"{at} cannot be looked at or restored now", reason=str(error))
+            log.warning(f"failed to check or restore {at}", reason=str(error))
             failures.record(at, error)
         except Exception as error:
             if repr(error) != fault:
-                log.exception(f"the look at {at} is broken: please report this")
+                log.exception(f"unexpected error while checking {at}: please report this")
             fault = repr(error)
             failures.record(at, error)
         else:
@@ -50,7 +50,7 @@ def run_all(*steps: Callable[[], None]) -> None:
 
 
 def log_restored(pieces: Sequence[str], **fields: str) -> None:
-    """Log the pieces of kernel state that were restored, if there are any. `fields` say where they are."""
+    """Log the items of kernel state that were restored, if any. `fields` identify where they are."""
     if pieces:
         more = f" and {len(pieces) - _NAMED_MAX} more" if len(pieces) > _NAMED_MAX else ""
         what = ", ".join(pieces[:_NAMED_MAX]) + more

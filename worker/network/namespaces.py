@@ -1,6 +1,6 @@
-"""Network namespaces that are kept by a bind mount at a path, as `ip netns` does, without starting a process.
+"""Network namespaces that are pinned by a bind mount at a path, like `ip netns`, without starting a process.
 
-A thread moves itself into a fresh namespace, pins it under the path and comes back: nothing else of the process moves.
+A thread moves itself into a new namespace, pins it at the path and returns; the rest of the process does not move.
 """
 
 import ctypes
@@ -29,9 +29,9 @@ def furnish(path: Path, do: Callable[[], T]) -> T:
 
 
 def furnish_here(path: Path, do: Callable[[], T]) -> T:
-    """As `furnish`, but the calling thread itself goes there and comes back, which spares it two waits for a turn.
+    """Like `create_and_run`, but the calling thread itself enters and returns, which saves two thread switches.
 
-    For a thread of its own, not the process's first: `/proc/net` is that one's for all.
+    Not for the process's main thread, whose namespace determines `/proc/net` for all threads.
     """
     if is_pinned(path):
         return visit(path, do)
@@ -96,14 +96,14 @@ def _bind(source: str, path: Path) -> None:
 
 
 def remove(path: Path) -> None:
-    """Let a namespace go; the kernel removes it with its last process and its links with it."""
+    """Unpin a namespace; the kernel removes it, with its links, when its last process exits."""
     if is_pinned(path):
         _check(_libc.umount2(str(path).encode(), _MNT_DETACH), f"umount {path}")
     path.unlink(missing_ok=True)
 
 
 def is_pinned(path: Path) -> bool:
-    """Whether a namespace is mounted at `path` (a plain file there is the rest of an attempt that was cut off)."""
+    """Whether a namespace is mounted at `path` (a plain file there is left over from an interrupted attempt)."""
     try:
         return path.stat().st_dev != path.parent.stat().st_dev
     except FileNotFoundError:

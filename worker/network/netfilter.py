@@ -1,6 +1,6 @@
-"""Talk to the packet filter by netlink: open a socket, read a list, have a transaction obeyed.
+"""Netfilter netlink sockets: open one, read a dump, commit a transaction.
 
-What is asked, others encode. A socket is in the network namespace of the thread that made it.
+Other modules encode the requests. A socket belongs to the network namespace of the thread that created it.
 """
 
 import os
@@ -32,7 +32,7 @@ def dumped(door: socket.socket, request: bytes, *, of: str) -> Iterator[bytes]:
 
 
 def refusal(door: socket.socket, request: bytes) -> int:
-    """Return the first errno with which the kernel refuses, or 0. It has done and said all when `send` returns."""
+    """Return the first errno that the kernel responds with, or 0. It has queued all responses when `send` returns."""
     door.send(request)
     code = 0
     while True:

@@ -1,7 +1,7 @@
-"""All of a node's network as the agent sees it: join a container to its networks, open its ports, take it out again.
+"""The agent's facade for the node's network: join a container to its networks, publish its ports, and remove it.
 
-The parts do the work and know nothing of each other: the machine's side (`node_network.py`), the overlay namespace,
-names, and the way to other nodes. Here they are called in their order.
+The components do the work and know nothing of each other: the host side (`host_network.py`), the overlay namespace,
+DNS, and the data path to other nodes. This module calls them in the right order.
 """
 
 import asyncio
@@ -38,9 +38,9 @@ LOOPBACK = "127.0.0.1"
 
 
 class Joined(Struct, frozen=True):
-    """A container's place in the network: the namespace it joins, its own address and the node's, as seen from there.
+    """The result of joining: the container's namespace, its own address, and the node's address as seen from there.
 
-    One that `has_names` asks the node's name server.
+    A container that `has_names` uses the node's DNS server.
     """
 
     namespace: str
@@ -50,10 +50,10 @@ class Joined(Struct, frozen=True):
 
 
 class Networks:
-    """Made, and used, by a thread in the machine's network namespace.
+    """Created and used by a thread in the host's network namespace.
 
-    `own` has the containers of one's own. They are not disturbed when one `Networks` is closed and another is started:
-    that is how a node takes up a cluster and gives it up.
+    `standalone` has the standalone containers. They are not disturbed when one `Networks` is closed and another is
+    started, which is how a node joins and leaves a cluster.
     """
 
     def __init__(
@@ -73,17 +73,17 @@ class Networks:
         self._file = ViewFile(paths.network_views_file)
         self._wishes: dict[str, Wish] = {}
         self._connected = Connected(self._machine, self._overlay, self._names, self._wishes)
-        # Nobody is heard before the guard knows who may be, and no name leads where no packet gets yet.
+        # The guard must know a peer before its packets are accepted, and DNS must not return an unreachable address.
         followers = (self._guard, self._overlay, self._machine, self._names, self._connected, self._lookout)
         self._following = Following(self._file if is_in_cluster else None, followers)
         self.own = OwnContainers(paths, self._machine, self._overlay, self._names, self._following)
         self.is_usable = is_usable or asyncio.Event()
-        """For containers of one's own: from `start` until `remove_everything`."""
+        """For standalone containers: set from `start` until `remove_everything`."""
         self.own_turn = asyncio.Lock()
-        """Held by whoever calls `own`."""
+        """Held while calling `standalone`."""
 
     async def start(self, expected: Mapping[Wish, Ports]) -> None:
-        """Go on where the last worker stopped: keep only what `expected` containers have, with their open ports."""
+        """Resume where the last worker stopped: keep only what `expected` containers have, with their open ports."""
         self._wishes.update({wish.id: wish for wish in expected})
         await self._machine.start({wish.id: ports for wish, ports in expected.items()}, self.own.wired().values())
         await self._machine.count_reached(frozenset())
@@ -92,20 +92,20 @@ class Networks:
         self.is_usable.set()
 
     async def keep(self) -> None:
-        """Follow what the managers tell, and repair what others break, until cancelled."""
+        """Apply the managers' updates, and repair what other programs change, until cancelled."""
         async with asyncio.TaskGroup() as group:
             group.create_task(self._following.run(), name="follow-views")
             group.create_task(repair_on_table_deletion(self._machine.look, self._guard.look), name="monitor-ruleset")
             for part in (self._guard, self._overlay, self._machine, self._names, self._lookout):
                 group.create_task(part.keep(), name=f"keep-{type(part).__name__}")
 
-    # -- what managers tell, and are told
+    # -- updates from the managers, and reports to them
 
     def take(self, news: News) -> None:
         self._following.take(news)
 
     async def in_force(self) -> None:
-        """Return once packets and names follow all news that were taken so far."""
+        """Return once routing and DNS reflect all updates received so far."""
         await self._following.in_force()
 
     @property
@@ -113,7 +113,7 @@ class Networks:
         return self._following.views
 
     async def until_told(self, network_id: str, address: str, container_id: str) -> None:
-        """Return once a container's place on a network of the cluster is in force. Raises FailedPrecondition."""
+        """Return once a container's endpoint on a cluster network is applied. Raises FailedPrecondition."""
 
         def is_told(views: Views) -> bool:
             if (trouble := self._following.why_held_back(network_id)) is not None:
@@ -125,11 +125,11 @@ class Networks:
         await self._following.until(is_told)
 
     async def until_taken_back(self, network_id: str, container_id: str) -> None:
-        """Return once the views have no place for a container of one's own on a network of the cluster."""
+        """Return once the views have no endpoint for a standalone container on a cluster network."""
         await self._following.until(lambda _: (container_id, network_id) not in self._connected.of_own)
 
     def attached_own(self) -> list[tuple[str, str]]:
-        """Return (container, network) of the places that managers keep for this node's containers of one's own."""
+        """Return (container, network) of the endpoints that the managers hold for this node's standalone containers."""
         return sorted(self._connected.of_own)
 
     def troubles(self) -> tuple[NetworkTrouble, ...]:
@@ -157,13 +157,13 @@ class Networks:
         return self._wishes
 
     def addresses_of(self, task_id: str) -> dict[str, str]:
-        """Return a task's addresses by the ids of their networks, also where it was connected by hand."""
+        """Return a task's addresses by network id, including networks that it was connected to manually."""
         return {place.network_id: place.address for place in self._wishes[task_id].places} | self._connected.of(task_id)
 
     async def join(self, wish: Wish) -> Joined:
-        """Give a container its namespace, links and names; the same when asked again.
+        """Give a container its namespace, links and DNS; idempotent.
 
-        Raises Unavailable while the node has not been told of one of its networks.
+        Raises Unavailable while the node has not received one of its networks.
         """
         if wish.built_in == HOST:
             return Joined(HOST, gateway=LOOPBACK)
@@ -216,9 +216,9 @@ class Networks:
         await self._machine.unpublish(container_id)
 
     async def way_to(self, wish: Wish) -> tuple[str, socket.socket]:
-        """Return the address at which a container's program is asked how it is, and a TCP socket that reaches it.
+        """Return the address for a container's health probes, and a TCP socket that reaches it.
 
-        That is its address on its first network, where programs that listen on their own name alone are found, too.
+        That is its address on its first network, which also reaches programs that listen only on their hostname.
         """
         if wish.built_in == HOST:
             return LOOPBACK, socket.socket()
@@ -227,12 +227,13 @@ class Networks:
         made = await asyncio.to_thread(namespaces.within, self._machine.namespace_of(wish.id), socket.socket)
         return wish.places[0].address if wish.places else LOOPBACK, made
 
-    # -- the end
+    # -- teardown
 
     async def remove_everything(self) -> None:
-        """Leave the node's network as it was before: for a node that leaves its cluster. `keep` must not run.
+        """Restore the node's network to its original state, when the node leaves its cluster. `run` must not be
+        running.
 
-        Containers of one's own keep all but the cluster's networks.
+        Standalone containers keep everything except the cluster's networks.
         """
         async with self.own_turn:
             if self.own.present and not self.is_usable.is_set():
@@ -256,11 +257,11 @@ class Networks:
         await self._machine.converge(Views())
         await self._guard.remove_everything()
         self._file.remove()
-        # The last: its file tells pyswarmd whether anything is left.
+        # Last, because its file shows pyswarmd whether anything is left.
         await self._machine.remove_everything()
 
     async def close(self) -> None:
-        """Let go of the kernel's doors; what was set up stays."""
+        """Close the kernel sockets; the configuration stays."""
         for part in (self._lookout, self._names, self._overlay, self._guard, self._machine):
             await part.close()
 

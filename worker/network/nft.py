@@ -1,4 +1,4 @@
-"""One door to the packet filter: scripts through libnftables, each one transaction. No process is started."""
+"""nftables access through libnftables: each script is one transaction, and no process is started."""
 
 import ctypes
 import os
@@ -43,14 +43,14 @@ class PacketFilter:
         return output.decode(errors="replace")  # others' comments may be any bytes
 
     def commit(self, transaction: bytes) -> None:
-        """Have a transaction of nftnetlink.py obeyed. Raises Internal."""
+        """Commit a transaction from nftnetlink.py. Raises Internal."""
         if code := netfilter.refusal(self._socket, transaction):
             raise Internal(f"nftables refused a change of the node's rules: {os.strerror(code)}")
 
     def generation(self) -> int:
-        """Return a number that becomes another one with each change of any rules, whoever makes it.
+        """Return the ruleset generation, which changes with every change of any rule by any program.
 
-        Rules of `iptables-legacy` are none of these.
+        Rules of `iptables-legacy` are not included.
         """
         self._socket.send(nftnetlink.message(nftnetlink.GET_GENERATION, ""))
         ((kind, _, answer),) = netlink.messages(self._socket.recv(netfilter.ANSWER_BYTES))
@@ -60,9 +60,9 @@ class PacketFilter:
         return int.from_bytes(nftnetlink.read(answer)[1][_GENERATION_ID], "big")
 
     def spare(self) -> None:
-        """Forget what libnftables has read, unless it was used since the last call. For a thread in its namespace.
+        """Drop libnftables' cache unless it was used since the last call. Call it from a thread in its namespace.
 
-        It keeps half a MiB for each table of the namespace, whose ever it is, until its context ends.
+        It caches half a MiB for each table in the namespace, including foreign ones, until its context is freed.
         """
         if self._looks_since_use == 0:
             self._looks_since_use = 1

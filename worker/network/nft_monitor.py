@@ -33,7 +33,7 @@ class ForeignChanges(NamedTuple):
 
 
 class MonitoredPacketFilter(PacketFilter):
-    """A `PacketFilter` that tells its own transactions from everybody else's.
+    """A `PacketFilter` that distinguishes its own transactions from those of other programs.
 
     The kernel queues a transaction's notifications before the sender's system call returns, each with the sender's
     netlink port. libnftables does not reveal its port, so it is learned from a transaction that ran alone.

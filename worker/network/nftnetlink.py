@@ -1,7 +1,7 @@
-"""Messages for nftables that are encoded by hand (pure), for what is done for every container.
+"""Hand-encoded nftables netlink messages (pure), for the operations that every container needs.
 
-libnftables reads the kernel's tables before each script, and takes several times as long as the kernel does to obey it.
-Formats: linux/netfilter/nfnetlink.h and nf_tables.h.
+libnftables reads the kernel's tables before each script, which takes several times as long as executing it. Formats:
+linux/netfilter/nfnetlink.h and nf_tables.h.
 """
 
 from collections.abc import Iterable
@@ -36,7 +36,7 @@ def read(body: bytes) -> tuple[str, dict[int, bytes]]:
 
 
 def transaction(messages: Iterable[bytes]) -> bytes:
-    """Return what has the kernel obey all messages or none. It answers only what it refuses."""
+    """Return a batch that the kernel applies atomically. It responds only to messages that it rejects."""
     begin, end = (netlink.message(each, netlink.REQUEST, 0, _NFTABLES.to_bytes(_HEAD_BYTES)) for each in (_BEGIN, _END))
     return b"".join([begin, *messages, end])
 

@@ -1,7 +1,7 @@
-"""The agent's view of the machine's side of the network: attach a task, open its ports, close them, detach it.
+"""The async interface to the host side of the network: attach a task, publish and unpublish its ports, detach it.
 
-Everything derives from the attachments (kept in a file, so that they survive a restart), the published ports of running
-tasks, and the view of the mesh. All kernel work goes through one thread, in order (machine_side.py).
+Everything derives from the attachments (stored in a file, so that they survive a restart), the published ports of
+running tasks, and the view of the mesh. All kernel work is serialized on one thread (host/host_side.py).
 """
 
 import asyncio
@@ -39,13 +39,13 @@ log = get_logger(__name__)
 T = TypeVar("T")
 
 LOOK_SECONDS = 4.0
-"""How often to see whether anybody has changed the machine's rules: what they broke is to work again within five."""
+"""How often to check whether other programs changed the host's rules; damage must be repaired within five seconds."""
 
 
 class Attachment(Struct, frozen=True):
-    """A task's place in the network: its address, the namespace its container joins, the node's address in there.
+    """A task's attachment to the host: its address, its namespace, and the node's address in there.
 
-    Both addresses are "" for one that has no link to the gateway.
+    Both addresses are "" if it has no link to the gateway.
     """
 
     address: str
@@ -78,7 +78,7 @@ class NodeNetwork:
         self._made: MachineSide | None = None
         self._is_started = False
         self._views: Views | None = None
-        """As last told, if at all: the mesh waits for `start`, which says which ports are open here."""
+        """The latest views, if any: the mesh waits for `start`, which provides the ports that are open here."""
 
     @classmethod
     def of_node(
@@ -95,9 +95,9 @@ class NodeNetwork:
         )
 
     async def start(self, expected: Mapping[str, Ports], own: Collection[Presence] = ()) -> None:
-        """Make the bridge, keep what belongs to `expected` tasks (their open ports by id) and `own`, remove the rest.
+        """Create the bridge, keep what belongs to `expected` tasks (their open ports by id) and `own`, remove the rest.
 
-        The rules are replaced by ones that hold the same ports, so a restart of the worker interrupts nobody.
+        The rules are replaced by ones with the same ports, so a restart of the worker interrupts no traffic.
         """
         for presence in own:
             self._addresses.give(presence.id, presence.address, presence.joining)
@@ -112,7 +112,7 @@ class NodeNetwork:
         await self._detach_all_but({*expected, *(each.id for each in own)})
 
     async def keep(self) -> None:
-        """Have the rules and the mesh be there until cancelled, whoever removes them."""
+        """Restore the rules and the mesh periodically, until cancelled."""
         await keep_looking(self.look, seconds=LOOK_SECONDS, at="the host's network", failures=self.failures)
 
     async def look(self) -> None:
@@ -121,7 +121,7 @@ class NodeNetwork:
             await self._run(self._side.look)
 
     async def attach(self, task_id: str, joining: Joining = PLAIN) -> Attachment:
-        """Give a task its namespace and address; the same ones when asked again, also with another `joining`."""
+        """Give a task its namespace and address; a repeated call returns the same ones, even with another `joining`."""
         bridge = self._side.bridge
         had = self._member(task_id) if task_id in self._addresses.held else None
         address = had.address if had is not None and joining.link else ""
@@ -129,7 +129,7 @@ class NodeNetwork:
         if joining.link and (not address or bridge.subnet_of(address) is None):
             address = claim(bridge.subnet, self._addresses.held)
         member = Member(address, joining)
-        member.fenced(task_id)  # before anything is remembered that no start could take over
+        member.fenced(task_id)  # validate before storing anything that a later start would reject
         if member != had:
             self._addresses.give(task_id, address, joining)
         is_another = had is not None and _wire_of(had) != _wire_of(member)
@@ -188,11 +188,11 @@ class NodeNetwork:
         return self._published
 
     async def let_in(self, container_id: str, entrances: Entrances) -> None:
-        """Have these be the ways from the machine and the world to a container of one's own."""
+        """Set the paths from the host and from outside to a standalone container."""
         await self._run(lambda: self._side.put_entrances(container_id, entrances))
 
     async def detach(self, task_id: str) -> None:
-        """Take a task's namespace, wire and address away; does nothing when it has none."""
+        """Remove a task's namespace, veth pair and address; does nothing if it has none."""
         self._published.pop(task_id, None)
         await self._run(lambda: self._side.detach(task_id))
         self._addresses.take_back(task_id)
@@ -213,7 +213,7 @@ class NodeNetwork:
             await self._run(lambda: self._side.mesh.follow(views, changes))
 
     async def count_reached(self, reached: frozenset[int]) -> None:
-        """Tell the mesh which peers answer through its tunnel. `start` comes first, and forgets it."""
+        """Pass the mesh the peers that answer through its tunnel. `start` must come first, and resets them."""
         if self._is_started:
             await self._run(lambda: self._side.mesh.count_reached(reached))
 
@@ -227,7 +227,7 @@ class NodeNetwork:
         return self._side.mesh.troubles if self._is_started else ()
 
     async def remove_tasks(self) -> None:
-        """Take all tasks away: for a node that leaves its cluster, and has containers of its own."""
+        """Remove all tasks, for a node that leaves its cluster and has standalone containers."""
         await self._detach_all_but([id for id in self._addresses.held if is_own_id(id)])
         await self._run(self._side.mesh.remove_everything)
         self._addresses.remove()
@@ -242,7 +242,7 @@ class NodeNetwork:
         self._addresses.remove()
 
     async def close(self) -> None:
-        """Let go of the kernel's doors; what was set up stays."""
+        """Close the kernel sockets; the configuration stays."""
         self._is_started = False
         await self._run(lambda: self._made.close() if self._made is not None else None)
         self._thread.shutdown()
@@ -268,11 +268,11 @@ class NodeNetwork:
             await self.detach(task_id)
 
     async def _unless_it_fails(self, do: Callable[[], None]) -> None:
-        """Do what the next look does again if it fails."""
+        """Run `do` and only log a failure; the next resync retries it."""
         try:
             await self._run(do)
         except (SwarmError, OSError) as error:
-            log.warning("the node's rules cannot be looked at or restored now", reason=str(error))
+            log.warning("failed to check or restore the node's rules", reason=str(error))
 
     async def _run(self, do: Callable[[], T]) -> T:
         return await asyncio.get_running_loop().run_in_executor(self._thread, do)

@@ -1,8 +1,8 @@
-"""Let published ports reach a program that listens on its container's host name alone.
+"""Let published ports reach a program that listens only on its container's hostname.
 
-That name means the container's address on its first network, and published ports come in by the link to the gateway.
-What comes that way and finds no socket is given the other address, and the answers get the link's own back. Nothing is
-tracked, and packets that find a socket as they are stay as they are.
+The hostname resolves to the container's address on its first network, while published ports arrive on the link to the
+gateway. Packets that arrive there and match no socket are rewritten to the other address, and replies are rewritten
+back. Nothing is tracked, and packets that match a socket are unchanged.
 """
 
 from ipaddress import IPv4Address
@@ -28,7 +28,9 @@ def lead_ports_to(named: str, *, namespace: Path, link: str, on_link: str) -> No
 
 
 def _rules(named: IPv4Address, link: str, on_link: IPv4Address) -> str:
-    """Of all that `socket` can ask, only `transparent` also knows connections that are just being opened or closed."""
+    """Of the keys of the `socket` expression, only `transparent` also matches connections that are opening
+    or closing.
+    """
     return f"""\
 add table {_TABLE}
 flush table {_TABLE}

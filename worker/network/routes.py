@@ -1,4 +1,4 @@
-"""Which networks this machine has routes to, as the kernel tells in `/proc/net/route`."""
+"""Read the networks that this host has routes to from `/proc/net/route`."""
 
 import socket
 import struct
@@ -10,13 +10,13 @@ from typing import NamedTuple
 
 _FILE = Path("/proc/thread-self/net/route")
 _PREFIX_LENGTH_MIN = 8
-"""Of a network that is meant by itself. Shorter ones lead to everything else there is, as those of a VPN do."""
+"""For a route to a specific network. Shorter prefixes are catch-all routes, such as those of a VPN."""
 
 _OUR_LINKS = ("pyswarm", "psw")
 GATEWAYS_LINK = "pswlocal"
 """Has the subnets of this node's own networks, which those of the cluster are to avoid as well."""
 ROUTED_MAX = 64
-"""How many networks a node tells the managers of."""
+"""How many networks a node reports to the managers."""
 
 
 class Route(NamedTuple):
@@ -44,7 +44,7 @@ def foreign_networks(found: Iterable[Route]) -> list[IPv4Network]:
 
 
 def parse(table: str) -> list[Route]:
-    """Return what a table says of single networks (pure)."""
+    """Return a table's routes to specific networks (pure)."""
     found = []
     for line in table.splitlines()[1:]:
         link, destination, *_, mask = line.split()[:8]

@@ -1,4 +1,4 @@
-"""Pieces of nft scripts that the tables on the machine's side share (pure). What the tables say is elsewhere."""
+"""Helpers that build nft scripts (pure): add and delete elements, remove tables, and replace a table without a gap."""
 
 from collections.abc import Callable, Container, Iterable
 from typing import NamedTuple
@@ -13,7 +13,7 @@ class Table(NamedTuple):
 
     @property
     def double(self) -> "Table":
-        """The one that does this one's work while it is replaced."""
+        """The table that does this one's work while it is replaced."""
         return Table(self.family, f"{self.name}_double")
 
 
@@ -29,9 +29,9 @@ def removal(*tables: Table) -> str:
 
 
 def removal_for_good(tables: Iterable[Table], listed: Container[Table]) -> str:
-    """Return a script that removes tables, and what a replacement that was cut off has left of them.
+    """Return a script that removes tables, and any shadow tables that an interrupted replacement left.
 
-    It names only those that are `listed`, and may be "": a kernel may lack a family that this node had no use for.
+    It names only those that are `listed`, and may be "": a kernel may lack a family that this node never used.
     """
     return removal(*(each for table in tables for each in (table, table.double) if each in listed))
 

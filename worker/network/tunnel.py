@@ -1,7 +1,7 @@
-"""One VXLAN device that learns nothing: for each peer it has a permanent neighbour and an FDB entry.
+"""A VXLAN device without learning: it has a permanent neighbour and an FDB entry for each peer.
 
-A packet for a peer is routed by way of its stand-in, as a gateway on this link. Routes, addresses and rules are the
-caller's. Methods block for a moment: call them from one worker thread.
+A packet for a peer is routed through the peer's tunnel address, as a gateway on this link. Routes, addresses and rules
+are the caller's. Methods block briefly: call them from one worker thread.
 """
 
 import errno
@@ -25,9 +25,9 @@ _Entries = set[Neighbour | FdbEntry]
 
 
 class End(NamedTuple):
-    """This node's end of a tunnel: its number, its data address, the UDP port, and the size of what goes in.
+    """This node's end of a tunnel: its number, its data address, the UDP port, and the inner MTU.
 
-    `has_ipv6`: IPv6 goes in as well, so each peer is a neighbour for that, too, as `stand_in6`.
+    `has_ipv6`: the tunnel also carries IPv6, so each peer is an IPv6 neighbour too, at `tunnel_address6`.
     """
 
     number: int
@@ -48,22 +48,22 @@ def can_reach(own_address: str, peer: Peer) -> bool:
 
 
 class Tunnel:
-    """The device `name` in the namespace of `door`; the doors stay the caller's.
+    """The device `name` in the namespace of `rtnl`; the caller owns the sockets.
 
-    With `made_at`, a door of another namespace and the path of the device's own, its UDP socket is in that other one.
+    With `made_at`, a socket in another namespace and the path of the device's own, its UDP socket is in that other one.
     """
 
     def __init__(self, name: str, vni: int, door: Door, *, made_at: tuple[Door, Path] | None = None) -> None:
         self.name = name
         self.index = 0
-        """The device's index since the last `converge`, or 0. Routes and addresses go with a device made anew."""
+        """The device's index since the last `converge`, or 0. Recreating the device drops its routes and addresses."""
         self._vni = vni
         self._door = door
         self._made_at = made_at
         self._end: End | None = None
 
     def converge(self, end: End, peers: Collection[Peer]) -> list[str]:
-        """Have the device be there and up, with these peers. It is made anew only for another port, address or number.
+        """Ensure that the device is up with these peers. It is recreated only for another port, address or number.
 
         Returns what it changed. Raises FailedPrecondition when the kernel has no VXLAN or another program has the port.
         """
@@ -72,7 +72,7 @@ class Tunnel:
         if not link.is_up or link.mtu != end.mtu:
             self._put_up(end)
             changed.append(f"link {self.name}")
-        # The uplink has merged what can be merged before it was unwrapped: to try again costs each packet a queue.
+        # The uplink already did GRO before decapsulation; trying again costs each packet a queue.
         self._door.merge_no_packets(self.name)
         self.index, self._end = link.ifindex, end
         had, wanted = self._present_and_wanted(peers)

@@ -1,7 +1,7 @@
-"""What the node was told of its networks, kept over a death of the worker: it serves on with no manager in reach.
+"""Persist the node's network views across worker restarts, so that it keeps serving with no manager reachable.
 
-A line of JSON is added for each news. The file begins with one that says everything, and is written anew, aside, when
-the others outweigh it. No disk is waited for: a machine's death takes its containers too.
+A line of JSON is appended for each update. The file begins with a complete snapshot, and is compacted through a
+temporary file when the updates outweigh that. It is never synced: a machine crash ends the containers too.
 """
 
 from collections.abc import Sequence
@@ -15,14 +15,14 @@ from pyswarm.worker.network.views import News, Views, after, as_news
 log = get_logger(__name__)
 
 GARBAGE_BYTES_MIN = 256 * 1024
-"""So much may be added before the file is written anew; more when its first line is longer."""
+"""How much may be appended before compaction; more if the snapshot is longer."""
 
 
 class ViewFile:
     def __init__(self, path: Path) -> None:
         self._path = path
         self._room_bytes = 0
-        """What may still be added. None may to a file that another process has begun, or that lacks a line."""
+        """What may still be appended; 0 for a file that another process began, or that lacks a line."""
 
     def read(self) -> Views:
         """Return the views up to the first line that is damaged: those behind it build on that one."""
@@ -42,7 +42,7 @@ class ViewFile:
         return views
 
     def add(self, told: Sequence[News], views: Views) -> None:
-        """Remember the news that led to `views`. A disk that refuses is told of in the log: the node serves on."""
+        """Store the updates that led to `views`. A failed write is only logged, and the node keeps serving."""
         lines = json.Encoder().encode_lines(told)
         try:
             if len(lines) > self._room_bytes:
@@ -53,7 +53,7 @@ class ViewFile:
                 self._room_bytes -= len(lines)
         except OSError as error:
             self._room_bytes = 0
-            log.warning("what the node knows of its networks cannot be remembered", file=self._path, reason=error)
+            log.warning("failed to store the node's network views", file=self._path, reason=error)
 
     def remove(self) -> None:
         for path in (self._path, self._aside):

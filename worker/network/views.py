@@ -1,10 +1,11 @@
-"""What this node knows of its networks and of the mesh, and what news change of that (pure).
+"""The node's views of its networks and of the mesh, and how updates change them (pure).
 
-`Views` is a snapshot: other threads may read it while the next one is made. Whoever keeps something in step with it is
-a `Follower`, and is told what differs. News that say what is known already, as a new session's do, change nothing.
+`Views` is an immutable snapshot: other threads may read it while the next one is built. A `Follower` keeps something in
+sync with it, and is given the differences. Updates that repeat what is known, as those of a new session do, change
+nothing.
 
-Of a network that is local, only this node's endpoints are kept. Networks that the node has made itself are among the
-views while they have containers; managers know nothing of them, and complete news leave them as they are.
+For a local-scope network, only this node's endpoints are kept. Networks that the node created itself are in the views
+while they have containers; the managers know nothing of them, and complete updates leave them unchanged.
 """
 
 from collections.abc import Callable, Hashable, Iterable
@@ -51,7 +52,7 @@ class MeshView(Struct, frozen=True):
 
 
 class Views(Struct, frozen=True):
-    """`peers` are those of all networks and of the mesh, as each was last told of; this node is not among them."""
+    """`peers` are those of all networks and of the mesh, each as last received; this node is not among them."""
 
     place: OwnPlace = OwnPlace()
     networks: Map[str, View] = Map()
@@ -69,7 +70,7 @@ class Turn(NamedTuple, Generic[V]):
 
 
 class ViewChange(Struct, frozen=True):
-    """What differs of one network. One that came or went has all that it holds among the turns.
+    """The difference for one network. For one that was added or removed, the deltas cover all its contents.
 
     `unreachable` are the addresses that stop serving here because this node cannot reach them (backend_filter.py).
     """
@@ -95,17 +96,17 @@ class Changes(Struct, frozen=True):
 
 
 class Follower(Protocol):
-    """Keeps something of the node in step with its views. One call of these two is under way at a time."""
+    """Keeps one component in sync with the node's views. Only one call of its two methods runs at a time."""
 
     async def converge(self, views: Views) -> None:
-        """Compare all there is with `views` and do what differs, interrupting nobody: at start, and after a failure."""
+        """Do a full resync with `views` without interrupting traffic: at start, and after a failure."""
 
     async def follow(self, views: Views, changes: Changes) -> None:
-        """Do what `changes`, which led to `views`, ask for, at a cost that depends on them alone."""
+        """Apply `changes`, which led to `views`, at a cost that depends only on them."""
 
 
 class News(Struct, frozen=True, omit_defaults=True):
-    """What one message of the managers says. Where it `is_complete`, whatever it does not name is gone."""
+    """The content of one message from the managers. If it `is_complete`, whatever it does not name is gone."""
 
     is_complete: bool = False
     place: OwnPlace | None = None
@@ -122,7 +123,7 @@ _NO_NEWS = News()
 
 
 def after(views: Views, news: Iterable[News]) -> tuple[Views, Changes]:
-    """Return the views after these news, and what differs from before, at a cost that depends on the news alone."""
+    """Return the views after these updates, and the changes, at a cost that depends only on the updates."""
     draft = _Draft(views)
     for each in news:
         draft.take(each)
@@ -130,7 +131,7 @@ def after(views: Views, news: Iterable[News]) -> tuple[Views, Changes]:
 
 
 def as_news(views: Views) -> News:
-    """Return news that make these views of any others, but for the node's own networks."""
+    """Return an update that turns any views into these, except for the node's local networks."""
     networks = tuple(
         NetworkNews(
             id, view.settings, tuple(view.endpoints.values()), tuple(view.services.values()), tuple(view.peers.values())
@@ -261,7 +262,7 @@ class _Draft:
         peers, named_by = _Table(self._before.peers, _NUMBER), self._before.named_by
         for old, new in (turn for table in tables for turn in table.turns()):
             peer = new or old
-            assert peer is not None, "a turn is of something"
+            assert peer is not None, "a delta has an old or a new value"
             count = named_by.get(peer.number, 0) + (new is not None) - (old is not None)
             named_by = named_by.set(peer.number, count) if count else named_by.delete(peer.number)
             if not count:

@@ -22,7 +22,7 @@ class Place(Struct, frozen=True):
 
 
 class Wish(Struct, frozen=True):
-    """What a container asks of the node's network: `places` on stored networks, or else a `built_in` one."""
+    """What a container requests of the node's network: `addresses` on stored networks, or else a `built_in` one."""
 
     id: str
     places: tuple[Place, ...] = ()
@@ -37,14 +37,14 @@ def link_name(number: int) -> str:
 
 
 def gateway_link(wish: Wish, networks: Sequence[NetworkSettings]) -> str:
-    """Return the name of the link to the node's gateway, "" for none. `networks` are those of its places."""
+    """Return the name of the link to the node's gateway, "" for none. `networks` are those of its addresses."""
     if wish.built_in == NONE or (is_shut_in(networks) and not wish.publishes):
         return ""
     return link_name(len(networks))
 
 
 def is_shut_in(networks: Sequence[NetworkSettings]) -> bool:
-    """Whether a container on these networks may call nobody outside of them."""
+    """Whether a container on these networks may not connect to anything outside them."""
     return bool(networks) and all(network.is_internal for network in networks)
 
 

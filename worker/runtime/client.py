@@ -17,9 +17,9 @@ EXEC_MARGIN_SECONDS = 90.0
 
 
 class RuntimeClient:
-    """Implements `RuntimePort`. Make it inside the event loop; close it at the end.
+    """Implements `RuntimePort`. Create it inside the event loop; close it at the end.
 
-    `stub` has the calls that tasks do without, for containers of one's own.
+    `stub` has the additional calls that standalone containers need.
     """
 
     def __init__(self, socket: Path) -> None:

@@ -50,7 +50,7 @@ class RuntimePort(Protocol):
         """
 
     async def report_health(self, container_id: str, health: pb.ContainerHealth) -> pb.Container:
-        """Tell what its checks have found. Raises FailedPrecondition when it does not run."""
+        """Report the result of its health check. Raises FailedPrecondition if it is not running."""
 
     async def containers(self) -> list[pb.Container]: ...
 
@@ -60,6 +60,7 @@ class RuntimePort(Protocol):
     def logs(
         self, container_id: str, *, follow: bool, tail: int, since: float, until: float = 0.0
     ) -> AsyncIterator[pb.LogRecord]:
-        """Yield its lines, many in the pieces of a record; `until` 0 is without an end.
+        """Yield its log lines, many per record; `until` 0 means no end.
 
-        Raises FailedPrecondition when its driver keeps none."""
+        Raises FailedPrecondition if its log driver stores none.
+        """

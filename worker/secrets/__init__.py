@@ -1,2 +1,4 @@
-"""What secrets and configs hold, in this node's memory and in the files its tasks see. Belongs here: the tmpfs they
-live on. Does not: which task needs which (manager/dispatcher), and mounting them into a container (agent_runtime)."""
+"""The contents of secrets and configs, in this node's memory and as files on a tmpfs for its tasks.
+
+manager/dispatcher decides which task needs which, and agent_runtime mounts them into containers.
+"""

@@ -109,9 +109,9 @@ class SecretFiles:
         return tuple(mounts)
 
     def replace(self, task_id: str, spec: ContainerSpec, values: Mapping[str, str]) -> tuple[str, ...]:
-        """Replace what is of another version in a task's files; return the signals to tell its container of that.
+        """Replace a task's outdated files; return the signals to send to its container.
 
-        A file whose content has not come, or cannot be filled in, stays as it is. Raises OSError when there is no
+        A file whose content has not arrived, or cannot be rendered, stays unchanged. Raises OSError if there is no
         memory for one.
         """
         shared = _shared_directories(spec)
@@ -221,7 +221,7 @@ def _write_aside(path: Path, content: bytes, reference: Reference) -> None:
 
 
 async def _run(*command: str) -> None:
-    """Run a command. Raises OSError with what it said."""
+    """Run a command. Raises OSError with its error output."""
     process = await asyncio.create_subprocess_exec(*command, stdout=subprocess.DEVNULL, stderr=subprocess.PIPE)
     async with asyncio.timeout(MOUNT_SECONDS_MAX):
         _, said = await process.communicate()

@@ -1,1 +1,1 @@
-"""What managers say of the volumes of this node. The volumes themselves are the runtime's."""
+"""The managers' records about this node's volumes. The runtime owns the volumes themselves."""

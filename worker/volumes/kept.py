@@ -1,6 +1,6 @@
-"""In which of this node's volumes services have their data: told by managers, kept for who makes room on the node.
+"""Record which of this node's volumes hold services' data, as sent by the managers, so that pruning spares them.
 
-The file (`proto/kept_volumes.py`) is read by `pyswarm volume prune`, also while neither agent nor managers run.
+`pyswarm volume prune` reads the file (`proto/kept_volumes.py`), even while neither agent nor managers run.
 """
 
 from collections.abc import Iterable, Mapping
@@ -36,5 +36,5 @@ class KeptVolumes:
         try:
             write_kept_volumes(self._file, kept)
         except OSError as error:
-            # It is written with the next change, and managers tell all of it again with each session.
+            # It is written with the next change, and the managers resend everything with each session.
             log.warning("the list of volumes with data cannot be written", file=self._file, reason=error)

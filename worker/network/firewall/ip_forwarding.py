@@ -42,7 +42,7 @@ class ForwardingTracker:
         self._states = _read(file)
 
     def observe(self) -> frozenset[Family]:
-        """Read the sysctls, and return the families that nobody else has asked the machine to forward."""
+        """Read the sysctls, and return the families for which no other program has enabled forwarding."""
         sysctls = {family: path for family, path in _SYSCTLS.items() if path.exists()}
         states = {family.word: self._state_of(family, path) for family, path in sysctls.items()}
         if states != self._states:

@@ -1,11 +1,11 @@
-"""Which task has which address and how it is joined, kept over a death of this process.
+"""Persist each task's bridge address and how it is joined, across restarts of this process.
 
-A line is added for each change: to write the file anew and rename it, for each task that begins, has the file system
-write out at once what is renamed, and took longer than wiring the task. A machine's death takes the tasks' namespaces
-too, so no disk is waited for.
+A line is appended for each change: rewriting and renaming the file for each new task makes the file system flush it at
+once, which took longer than attaching the task. It is never synced, since a machine crash ends the tasks' namespaces
+too.
 
-A line is a JSON object of addresses by task id, null for a task that has gone. For one that is not joined in the plain
-way it has a pair: the address, which may be "", and the `Joining`. Containers of one's own have files elsewhere.
+A line is a JSON object of addresses by task id, with null for a removed task. A task that is not joined in the plain
+way has a pair: the address, which may be "", and the `Joining`. Standalone containers have their own files.
 """
 
 import errno
@@ -22,13 +22,13 @@ from pyswarm.worker.network.machine.joining import PLAIN, Joining
 log = get_logger(__name__)
 
 LINES_MAX = 10_000
-"""So many changes, and the file is written anew."""
+"""The file is compacted after this many changes."""
 
 _Entry = str | tuple[str, Joining]
 
 
 class Addresses:
-    """The addresses by task id in `held`, and the file that says the same. A node without a cluster has none."""
+    """The addresses by task id in `held`, and the file that mirrors them. A node without a cluster has no file."""
 
     def __init__(self, file: Path | None) -> None:
         self._path = file
@@ -42,7 +42,7 @@ class Addresses:
         try:
             self._file = self._written_anew()
         except OSError as error:
-            log.warning("the file of addresses cannot be written anew and is added to", file=file, reason=error)
+            log.warning("failed to compact the address file; appending to it", file=file, reason=error)
             self._file = os.open(file, os.O_WRONLY | os.O_CREAT | os.O_APPEND | os.O_CLOEXEC, 0o644)
 
     @property
@@ -55,19 +55,19 @@ class Addresses:
         return PLAIN if isinstance(entry, str) else entry[1]
 
     def give(self, task_id: str, address: str, joining: Joining = PLAIN) -> None:
-        """Raises OSError when the disk refuses; then the address is not given."""
+        """Raises OSError if the write fails; the address is then not assigned."""
         entry = address if joining == PLAIN else (address, joining)
         self._add(task_id, entry)
         self._held[task_id], self._entries[task_id] = address, entry
 
     def take_back(self, task_id: str) -> None:
-        """When the disk refuses, the address is taken back from a task that is gone by the next process."""
+        """If the write fails, the next process releases the address when it finds that the task is gone."""
         if self._held.pop(task_id, None) is not None:
             del self._entries[task_id]
             try:
                 self._add(task_id, None)
             except OSError as error:
-                log.warning("the file of addresses does not say that one is free", task=task_id, reason=error)
+                log.warning("failed to record a released address", task=task_id, reason=error)
 
     def close(self) -> None:
         if self._file >= 0:
@@ -85,7 +85,7 @@ class Addresses:
         if self._lines >= LINES_MAX:
             old, self._file, self._lines = self._file, self._written_anew(), 0
             os.close(old)
-        # The line's end comes first, so that one which a full disk has cut short spoils no other.
+        # The newline comes first, so that a line truncated by a full disk does not corrupt the next.
         line = b"\n" + msgspec.json.encode({task_id: entry})
         if os.write(self._file, line) < len(line):
             raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC), str(self._path))

@@ -1,4 +1,6 @@
-"""The bridge's subnets, and the wires of containers to it. Methods block for a moment: call them from one thread."""
+"""The node's bridge: its subnets, and containers' veth pairs to it. Methods block briefly: call them from
+one thread.
+"""
 
 from collections.abc import Collection, Sequence
 from ipaddress import IPv4Address, IPv4Network
@@ -18,7 +20,7 @@ log = get_logger(__name__)
 
 
 class Bridge:
-    """Made, or taken over, in the namespace of the calling thread. `subnet` None: one that hides nothing."""
+    """Created or adopted in the calling thread's namespace. `subnet` None: choose one that shadows no route."""
 
     def __init__(self, directory: Path, subnet: IPv4Network | None) -> None:
         directory.mkdir(parents=True, exist_ok=True)
@@ -29,9 +31,9 @@ class Bridge:
         self.subnet = subnet or _subnet_beside(routes())
         self._links.ensure_bridge(gateway_of(self.subnet), self.subnet.prefixlen)
         self.subnets = frozenset(route.network for route in routes() if route.link == BRIDGE) | {self.subnet}
-        """That one, and those from before the setting was another one, for as long as tasks have addresses in them."""
+        """The current subnet, and those of earlier settings for as long as tasks have addresses in them."""
         self._index = 0
-        """Of the bridge that is known to have all wires. A predecessor's may have been deleted since it ended."""
+        """Of the bridge that is known to have all veth pairs. A predecessor's may have been deleted since it exited."""
         self._hardware_address = self._links.door.existing_link(BRIDGE).hardware_address
         """Containers have it in their ARP caches."""
 
@@ -74,7 +76,7 @@ class Bridge:
             self._has_ipv6 = True
 
     def wire(self, task_id: str, address: str, joining: Joining) -> None:
-        """Make a task's namespace and what joins it to the bridge; may be repeated."""
+        """Create a task's namespace and its veth pair to the bridge; idempotent."""
         namespace = self._directory / task_id
         if not joining.link:
             make_alone(namespace)
@@ -92,18 +94,18 @@ class Bridge:
             self.veths.add(Veth(task_id, namespace, address, subnet.prefixlen, gateway_of(subnet), joining))
 
     def cut(self, task_id: str) -> None:
-        """Take a task's wire away; its namespace stays."""
+        """Delete a task's veth pair; its namespace stays."""
         self.veths.discard(task_id)
         self._links.cut(host_link(task_id))
 
     def unwire(self, task_id: str) -> None:
-        """Let a task's namespace go. Its address and its wire's name are free at once, and nothing is waited for."""
+        """Unpin a task's namespace without waiting. Its address and the name of its veth are free at once."""
         self.veths.discard(task_id)
         self._links.retired.add(host_link(task_id))
         namespaces.remove(self._directory / task_id)
 
     def sweep(self) -> None:
-        """Remove the wires that have not gone with their namespaces."""
+        """Remove the veth pairs that did not go with their namespaces."""
         self._links.retired.sweep()
 
     def leave_subnets_without(self, addresses: Collection[str]) -> bool:
@@ -128,5 +130,5 @@ def _subnet_beside(present: Sequence[Route]) -> IPv4Network:
     own = next((route.network for route in present if route.link == BRIDGE), None)
     subnet = choose_subnet(own, [route.network for route in present])
     if subnet != SUBNETS[0]:
-        log.info("containers have another subnet: the machine has a route into the usual one", subnet=subnet)
+        log.info("containers use another subnet: the host has a route into the default one", subnet=subnet)
     return subnet

@@ -1,6 +1,6 @@
-"""Keep the tables of the bridge in step: published ports, masquerading, fences, and what other firewalls let through.
+"""Maintain the bridge's nftables tables: published ports, masquerading, isolation, and rules in other firewalls.
 
-Methods block for a moment: call them from one thread. What the tables say is in plan.py, ports.py and fence.py.
+Methods block briefly: call them from one thread. The tables' contents are in plan.py, ports.py and isolation.py.
 """
 
 from collections.abc import Callable, Mapping
@@ -26,7 +26,7 @@ _ALL = (*map(ports.table_of, FAMILIES), *fence.TABLES)
 
 
 class BridgeRules:
-    """The tables for IPv6 and for fences are there from the first container that needs them until the next start."""
+    """The IPv6 and isolation tables exist from the first container that needs them until the next start."""
 
     def __init__(
         self, packet_filter: PacketFilter, *, subnets: Callable[[], frozenset[IPv4Network]], resolver_file: Path
@@ -38,14 +38,14 @@ class BridgeRules:
         self._subnets = subnets
         self._resolver_file = resolver_file
         self._resolver = ""
-        """Where on the machine's loopback containers' questions for names are led, by the rules in force."""
+        """The host's loopback address to which the current rules redirect containers' DNS queries."""
         self._fenced: dict[str, Fenced] = {}
         self._has_fences = self._has_answering = False
         self._is_in_doubt = True
         self._written = dumps.Census()
 
     def start(self, opened: Opened, fenced: Mapping[str, Fenced], *, has_ipv6: bool) -> None:
-        """Put rules in the place of a predecessor's that hold the same ports, so that nobody is interrupted."""
+        """Replace a predecessor's rules by ones with the same ports, so that no traffic is interrupted."""
         self.open_ports.change(gone=frozenset(), come=opened)
         self._fenced, self._has_fences = dict(fenced), bool(fenced)
         self._has_answering = not all(each.may_call_out for each in fenced.values())
@@ -63,7 +63,7 @@ class BridgeRules:
         self._change(partial(self._filter.run, self.open_ports.change(gone=gone, come=come)))
 
     def fence(self, task_id: str, fenced: Fenced | None) -> None:
-        """Have the rules name a container in this way, or with None no longer."""
+        """Set a container's isolation rules, or remove them with None."""
         had = self._fenced.pop(task_id, None)
         if fenced is not None:
             self._fenced[task_id] = fenced
@@ -87,7 +87,7 @@ class BridgeRules:
         """Restore what others have removed, and follow the machine to another resolver; return whether it did."""
         is_stale = self._is_in_doubt or self._machines_resolver() != self._resolver
         if have_rules_changed and not self._written.holds():
-            log.warning("somebody has removed the node's rules: they are set up again")
+            log.warning("the node's nftables rules were removed: restoring them")
             is_stale = True
         if is_stale:
             self.write_anew()
@@ -116,7 +116,7 @@ class BridgeRules:
             try:
                 do()
             except Internal as error:
-                log.warning("the node's rules are not as they were left: they are set up again", reason=str(error))
+                log.warning("failed to update the node's nftables rules: rewriting them", reason=str(error))
             else:
                 return
         self.write_anew()

@@ -1,11 +1,11 @@
-"""The rules that keep containers on the bridge apart, and those that let some begin nothing (pure).
+"""Isolation rules on the bridge (pure): keep containers apart, and block outbound connections of internal ones.
 
-A container that is apart talks to its gateway alone, under its own addresses, and nobody but the gateway talks to it.
-Frames are judged as they enter the bridge, before any address is translated: a connection to a published port is one
-with the gateway at both ends, whether the kernel then bridges it (`bridge-nf-call-iptables`) or routes it. A bridge's
-own `isolated` would keep them apart from each other only, not from containers without networks.
-No other container may use its addresses, nor gets what is for them by telling the machine that it has them.
-Containers on internal networks stay closed to other machines even where `allow-direct-routing` opens all others.
+An isolated container talks only to its gateway, from its own addresses, and only the gateway talks to it. Frames are
+filtered as they enter the bridge, before any NAT: a connection to a published port has the gateway at both ends,
+whether the kernel then bridges it (`bridge-nf-call-iptables`) or routes it. The bridge's own `isolated` flag would
+separate such containers only from each other, not from containers without networks. No other container may use an
+isolated container's addresses, or receive its traffic by claiming them. Containers on internal networks stay closed to
+other machines even where `allow-direct-routing` opens all others.
 """
 
 import re
@@ -106,11 +106,11 @@ _INPUT = f"""\
     ip6 saddr @answering6 jump refuse
   }}
 """
-"""It costs every packet for the machine, those of tunnels too, and few nodes have a container that it is about."""
+"""This chain costs time for every packet to the host, including those of tunnels, and few nodes need it."""
 
 
 class Fenced(NamedTuple):
-    """One container: the host's end of its wire, and its address."""
+    """One container: the host end of its veth pair, and its address."""
 
     link: str
     address: str
@@ -150,7 +150,7 @@ def change(*, gone: Fenced | None, come: Fenced | None) -> bytes:
 
 
 class _Value(NamedTuple):
-    """As a script says it, and as the kernel has it."""
+    """A value as script text, and in the kernel's binary form."""
 
     text: str
     packed: bytes

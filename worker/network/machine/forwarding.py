@@ -1,15 +1,15 @@
-"""Have the machine's other firewalls forward what containers send and are sent.
+"""Make the host's other firewalls (Docker, ufw, firewalld) forward containers' traffic.
 
-A packet must pass every firewall of a machine. Docker and ufw drop whatever is forwarded that no rule of theirs lets
-through, so beside them no container would reach the world, nor the world a published port. Rules of ours at the end of
-their chain let through what nobody has decided before: what their own rules refuse stays refused. They are written by
-`iptables`, which knows where these firewalls keep their rules and in which form they can read them.
+A packet must pass every firewall of a host. Docker and ufw drop forwarded packets that none of their rules accept, so
+no container would reach the outside, and no client a published port. Our rules at the end of their chain accept what no
+earlier rule has decided: what their own rules reject stays rejected. The rules are written with `iptables`, which knows
+where and in which form these firewalls keep theirs.
 
-firewalld rejects what comes from a link that it has not been told of, even from one container to the next, and has no
-end of a chain for others. So it is told to trust the containers' bridge and the mesh's device, as it trusts those
-of any container engine, unless its administrator has put them into another zone. Reloaded, it forgets that.
+firewalld rejects traffic from unknown interfaces, even between containers, and has no chain for others to append to. So
+the bridge and the mesh's device are added to its trusted zone, as for any container engine, unless the administrator
+has put them into another zone. A reload of firewalld undoes that.
 
-A machine without these programs has no such firewall.
+A host without these programs has no such firewall.
 """
 
 import shutil
@@ -26,11 +26,11 @@ log = get_logger(__name__)
 
 _OF_BRIDGE = (
     ("FORWARD", "-i", BRIDGE, "-j", "ACCEPT"),
-    # Answers, and published ports; nobody gets at others by way of this machine.
+    # Replies and published ports; nothing else is reachable through this host.
     ("FORWARD", "-o", BRIDGE, "-m", "conntrack", "--ctstate", "RELATED,ESTABLISHED,DNAT", "-j", "ACCEPT"),
 )
 _OF_RESOLVER = ("INPUT", "-i", BRIDGE, "-d", "127.0.0.0/8", "-m", "conntrack", "--ctstate", "DNAT", "-j", "ACCEPT")
-"""Questions for names, which rules of ours lead to the machine's resolver."""
+"""DNS queries, which our rules redirect to the host's resolver."""
 
 _OF_MESH = tuple(("FORWARD", way, MESH, "-m", "conntrack", "--ctstate", "DNAT", "-j", "ACCEPT") for way in ("-i", "-o"))
 _RULES = {
@@ -40,20 +40,20 @@ _RULES = {
     (MESH, IPV6): _OF_MESH,
 }
 _SECONDS_MAX = 10
-"""How long to wait for another who changes the rules."""
+"""How long to wait for the xtables lock."""
 
 _FIREWALLD = Table("inet", "firewalld")
 _ZONE = "--zone=trusted"
 
 
 class OtherFirewalls:
-    """The others, as far as one of our links concerns them. All methods block for a moment; none fails without any."""
+    """The other firewalls' rules for one of our links. Methods block briefly, and succeed if there is no firewall."""
 
     def __init__(self, packet_filter: PacketFilter, link: str) -> None:
         self._filter = packet_filter
         self._link = link
         self._refused = ""
-        """The rules of a firewalld that would not trust the link: it is asked again when it has others."""
+        """The rules of a firewalld that refused to trust the link; it is asked again once they change."""
 
     def let_through(self, families: Iterable[Family]) -> None:
         """Have them let containers' packets through, as far as they do not."""
@@ -67,7 +67,7 @@ class OtherFirewalls:
             self._refused = "" if is_done else rules
 
     def let_through_no_more(self) -> None:
-        """Leave them as they were."""
+        """Remove the rules that were added."""
         for family in FAMILIES:
             for rule in _RULES[self._link, family]:
                 if _iptables(family, "-C", rule, is_question=True):

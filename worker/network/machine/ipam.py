@@ -1,4 +1,4 @@
-"""Hand out the addresses of the node's subnet (pure)."""
+"""IPAM for the bridge: choose the node's subnet and allocate its addresses (pure)."""
 
 import ipaddress
 from collections.abc import Collection, Mapping
@@ -9,7 +9,7 @@ from pyswarm.proto.errors import ResourceExhausted
 SUBNETS = tuple(
     ipaddress.IPv4Network(subnet) for subnet in ("172.30.0.0/16", "172.24.0.0/16", "10.230.0.0/16", "192.168.224.0/19")
 )
-"""Of the node's containers, unless `config.toml` says otherwise: the first that the machine has no use for."""
+"""Candidate subnets for containers, unless `config.toml` sets one: the first that the host does not use."""
 
 SUBNET6 = ipaddress.IPv6Network("fd70:7377:6e6f:6465::/64")
 """Of the containers that have IPv6, the same on every node: it never leaves the machine. The bytes spell "pswnode"."""
@@ -21,7 +21,7 @@ _ADDRESSES_KEPT = 1_024
 
 
 def address6_of(address: str) -> str:
-    """Return the IPv6 address of whoever has `address` on the bridge: it ends in the same four bytes."""
+    """Return the IPv6 address that goes with `address` on the bridge: it ends in the same four bytes."""
     return str(SUBNET6.network_address + int(ipaddress.IPv4Address(address)))
 
 
@@ -33,9 +33,9 @@ def gateway_of(subnet: ipaddress.IPv4Network) -> str:
 def choose_subnet(
     own: ipaddress.IPv4Network | None, routed: Collection[ipaddress.IPv4Network]
 ) -> ipaddress.IPv4Network:
-    """Return the subnet of a node for which nobody has set one: its `own` if it has containers in one already.
+    """Return the subnet of a node that has none configured: its `own` if it already has containers in one.
 
-    Else the first that holds nothing to which the machine has a route: the bridge would cut it off from there.
+    Otherwise the first that overlaps none of the host's routes, which the bridge would shadow.
     """
     if own is not None:
         return own

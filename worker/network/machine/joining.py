@@ -1,13 +1,13 @@
-"""How a container is joined to its machine (pure). Its links to networks are the overlay's."""
+"""How a container is attached to the host's bridge (pure). Its links to networks belong to the overlay."""
 
 from msgspec import Struct
 
 
 class Joining(Struct, frozen=True, omit_defaults=True):
-    """`link` is what the container calls its link to the gateway; with "" it has its loopback alone, and no address.
+    """`link` is the container's name for its link to the gateway; with "" it has only loopback, and no address.
 
-    One that `is_apart` meets the node's other containers only at published ports. Unless it `may_call_out`, it only
-    answers. Without a `hardware_address` it has the one that belongs to its address.
+    One that `is_apart` reaches the node's other containers only at published ports. Unless it `may_call_out`, it can
+    only reply. Without a `hardware_address`, one is derived from its address.
     """
 
     link: str = "eth0"
@@ -18,7 +18,7 @@ class Joining(Struct, frozen=True, omit_defaults=True):
 
     @property
     def is_fenced(self) -> bool:
-        """Whether rules name it. One that begins nothing has nothing to do with its neighbours either."""
+        """Whether it has isolation rules. One that may not connect out is also isolated from its neighbours."""
         return bool(self.link) and (self.is_apart or not self.may_call_out)
 
 

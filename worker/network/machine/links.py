@@ -1,4 +1,4 @@
-"""One door to links, addresses and routes."""
+"""Create and repair the bridge and containers' veth pairs, with their addresses and routes, over rtnetlink."""
 
 import errno
 import os
@@ -33,7 +33,7 @@ from pyswarm.worker.network.rtnetlink import (
 log = get_logger(__name__)
 
 _INSIDE_INDEX = 1000
-"""Chosen by us, so that what follows can be asked in one go; beyond what a kernel's own links of a namespace take."""
+"""Fixed, so that the following requests can be sent in one batch; above the indexes of a namespace's built-in links."""
 
 _PASSAGE_SECONDS = 2.0
 
@@ -41,7 +41,7 @@ _IPV6_GATEWAYS = (GATEWAY6, str(SUBNET6.network_address + 1))
 
 
 class Links:
-    """The links of this node. Methods block for a moment: call them from a worker thread, one at a time."""
+    """The links of this node. Methods block briefly: call them from a worker thread, one at a time."""
 
     def __init__(self) -> None:
         self._door = Door()
@@ -151,7 +151,7 @@ class Links:
             self._door.ask(_as_port(name, bridge), accept=GONE)
 
     def take_from_bridge(self, address: str, prefix_length: int) -> None:
-        """Take an address away from the node's bridge, and the way to its subnet."""
+        """Remove an address from the node's bridge, with the route to its subnet."""
         index = socket.if_nametoindex(BRIDGE)
         self._door.ask([rtnetlink.del_address(index, address, prefix_length)], accept=(errno.EADDRNOTAVAIL,))
 
@@ -178,7 +178,7 @@ class Links:
         with namespaces.furnish_here(namespace, Door) as door:
             door.ask(inside, accept=EXISTS)
             self._door.ask(_as_port(name, bridge))
-            # Who had the address before may have had another hardware address.
+            # The address's previous owner may have had another hardware address.
             former = rtnetlink.Neighbour(bridge, address, hardware_address_of(address))
             self._door.ask([rtnetlink.del_neighbour(former)], accept=GONE)
             _await_passage((door, joining.link), (self._door, name), (self._door, BRIDGE))
@@ -226,8 +226,8 @@ def _set_ipv6_sysctls() -> list[str]:
 
 
 def _as_port(name: str, bridge: int) -> list[Request]:
-    # Beside Docker the kernel has a bridge obey the packet filter's rules itself, also the one that deals a task's
-    # packet for a published port back to the same task.
+    # With Docker's br_netfilter, the bridge itself applies the packet filter's rules, including the one that sends a
+    # task's packet for a published port back to the same task.
     return [rtnetlink.port_up(name, bridge=bridge), rtnetlink.port_sends_back(name)]
 
 

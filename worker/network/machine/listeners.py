@@ -1,4 +1,4 @@
-"""Which ports processes of this machine have, and which addresses are its own: of the calling thread's namespace."""
+"""Find the ports that host processes listen on, and the host's own addresses, in the calling thread's namespace."""
 
 import errno
 import socket
@@ -11,14 +11,14 @@ from pyswarm.worker.network import dumps
 
 _TABLES = Path("/proc/thread-self/net")
 _WAITS = {"tcp": "0A", "udp": "07"}
-"""The state of a socket that takes anybody's packets (include/net/tcp_states.h)."""
+"""The state of a socket that accepts packets from any peer (include/net/tcp_states.h)."""
 
 
 def listened_on() -> frozenset[tuple[str, int]]:
-    """Return (protocol, port) of all that listen, at any address. Unlike `probe` it takes no port for a moment."""
+    """Return (protocol, port) of all listeners, at any address. Unlike `probe`, it never binds a port."""
     try:
         tcp = dumps.listening_tcp_ports()
-    except OSError:  # the kernel tells it only in the slower way
+    except OSError:  # fall back to the slower /proc tables
         tcp = set(_ports("tcp"))
     return frozenset([*(("tcp", port) for port in tcp), *(("udp", port) for port in _ports("udp"))])
 

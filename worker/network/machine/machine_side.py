@@ -1,7 +1,7 @@
-"""The kernel's part of a node's own network, in the order in which its pieces have to change.
+"""The kernel state of the host side of a node's network, changed in the required order.
 
-The pieces are the bridge, its rules, the mesh and what is tracked. Methods block for a moment: node_network.py calls
-them from one thread. Which task has which address is not decided here.
+Its parts are the bridge, its rules, the mesh and conntrack. Methods block briefly: host_network.py calls them from one
+thread. Addresses are not allocated here.
 """
 
 from collections.abc import Callable, Collection, Mapping
@@ -34,7 +34,7 @@ _BRIDGE_TABLES = (*map(table_of, FAMILIES), *fence.TABLES)
 
 
 class Settings(NamedTuple):
-    """`subnet` None: one that hides nothing. `mark` is the mesh's bit, as a mask."""
+    """`subnet` None: choose one that shadows no route. `mark` is the mesh's bit, as a mask."""
 
     namespaces_directory: Path
     subnet: IPv4Network | None
@@ -115,7 +115,7 @@ class MachineSide:
         self.entrances.put(container_id, entrances)
 
     def attach(self, task_id: str, member: Member, *, is_another: bool) -> None:
-        """Wire a task, behind its fence from the first packet on. `is_another`: it may be wired in another way now."""
+        """Attach a task, isolated from the first packet on. `is_another`: it may currently be attached differently."""
         if is_another:
             self.bridge.cut(task_id)
         if member.address and member.joining.has_ipv6:

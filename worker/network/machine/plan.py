@@ -1,7 +1,7 @@
-"""The names on the machine's side of a node's network, and the rules of its bridge that are always the same (pure).
+"""Link names on the host side of a node's network, and the static nftables chains of its bridge (pure).
 
-What changes with tasks is in maps and sets: ports.py has those of published ports, fence.py those of containers that
-are apart. The mesh has tables of its own.
+What changes with tasks is in maps and sets: ports.py has those of published ports, isolation.py those of isolated
+containers. The mesh has its own tables.
 """
 
 from collections.abc import Collection, Iterable
@@ -26,7 +26,7 @@ class Family(NamedTuple):
 
 IPV4 = Family("ip", "ipv4_addr", "fib daddr type local")
 IPV6 = Family("ip6", "ipv6_addr", "ip6 daddr != { ::1, fe80::/10 } fib daddr type local")
-"""The kernel routes neither of the two to another link: a connection that was dealt out would hang. It is refused."""
+"""The kernel routes neither of the two to another link, so a forwarded connection would hang. It is refused instead."""
 
 FAMILIES = (IPV4, IPV6)
 
@@ -34,9 +34,9 @@ FAMILIES = (IPV4, IPV6)
 def chains(family: Family, subnets: Collection[IPv4Network], *, resolver: str = "") -> str:
     """Return the chains of the node's table, which masquerade and jump to `deal` for what may be a published port.
 
-    Containers' links take 1,500 bytes at a time, the machine's uplink may take less. What a container sends is cut down
-    by the kernel's word; what it is sent would depend on such a word from far away, which many networks lose. So its
-    peers are told the uplink's measure as a connection begins.
+    Containers' links have an MTU of 1,500, and the host's uplink may have less. Outgoing packets shrink through the
+    local kernel's ICMP errors; incoming ones would depend on ICMP from far away, which many networks drop. So the MSS
+    is clamped to the uplink's MTU when a connection opens.
     """
     ip, is_ipv4 = family.word, family == IPV4
     inside = f"{{ {', '.join(map(str, collapse_addresses(subnets)))} }}" if is_ipv4 else SUBNET6
@@ -76,14 +76,15 @@ _LOOPBACK = f"""\
     iifname "{BRIDGE}" ip daddr 127.0.0.0/8 ct status dnat snat ip to 127.0.0.1
   }}
 """
-"""The machine routes its loopback's addresses to the bridge, so that it reaches published ports there. The kernel then
-takes packets for them and from them at the bridge, too: what listens on the loopback alone, or trusts it, must not hear
-containers. But for the machine's resolver, where that is there: containers ask it at the bridge's own address, and
-their questions come from the loopback, as many a resolver wants them to."""
+"""The host routes loopback addresses to the bridge, so that it reaches published ports there. The kernel then also
+accepts packets to and from them on the bridge, but a service that listens only on loopback, or trusts it, must not be
+reachable by containers. The exception is the host's resolver, if it is on loopback: containers query it at the bridge's
+address, and their queries get a loopback source, as many resolvers require.
+"""
 
 
 def _ask(resolver: str, subnets: Iterable[IPv4Network]) -> str:
-    """The rule that leads containers' questions for names to the machine's own resolver."""
+    """Return the rule that redirects containers' DNS queries to the host's resolver."""
     gateways = ", ".join(sorted(map(gateway_of, subnets)))
     return f"""\
     iifname "{BRIDGE}" ip daddr {{ {gateways} }} meta l4proto {{ tcp, udp }} th dport 53 dnat ip to {resolver}
@@ -91,14 +92,13 @@ def _ask(resolver: str, subnets: Iterable[IPv4Network]) -> str:
 
 
 def host_link(task_id: str) -> str:
-    """Return the name of the host's end of a task's wire: at most 15 characters, and telling whose it is."""
+    """Return the name of the host end of a task's veth pair: at most 15 characters, identifying the task."""
     return f"{HOST_LINK_PREFIX}{task_id[:12]}"
 
 
 def hardware_address_of(address: str) -> str:
-    """Return the hardware address that belongs to an IPv4 address on the bridge: locally administered, always the same.
+    """Return the hardware address for an IPv4 address on the bridge: locally administered and deterministic.
 
-    Whoever takes over an address answers under the same hardware address, so that no neighbour's memory of the former
-    owner is wrong.
+    A container that reuses an address has the same hardware address, so no neighbour's ARP cache becomes wrong.
     """
     return "02:42:" + ":".join(f"{int(part):02x}" for part in address.split("."))

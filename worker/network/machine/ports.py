@@ -1,7 +1,7 @@
-"""Which of this node's tasks have which published ports, and the rules that deal connections out to them (pure).
+"""The published ports of this node's tasks, and the DNAT rules that load-balance connections to them (pure).
 
-A port with one task is an element of one map, so a range of thousands costs no chain. A port with several has a chain
-that takes them in turn. A change costs as much as its ports have tasks here. Other nodes' tasks are the mesh's.
+A port with one task is an element of one map, so a range of thousands needs no chain. A port with several has a
+round-robin chain. The cost of a change is proportional to its ports' local tasks. The mesh handles other nodes' tasks.
 """
 
 from collections.abc import Callable, Collection, Sequence
@@ -75,9 +75,9 @@ def is_astray(
     subnets: Collection[IPv4Network],
     is_own: Callable[[str], bool],
 ) -> bool:
-    """Whether packets of a conversation go to a task that is gone, or to the machine itself although `targets` wait.
+    """Whether a flow goes to a task that is gone, or to the host itself although there are `targets`.
 
-    The latter is how those go on who kept sending while no task had the port.
+    The latter happens to clients that kept sending while no task had the port.
     """
     if not conversation.was_dealt:
         return bool(targets) and is_own(conversation.address)

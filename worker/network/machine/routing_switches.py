@@ -1,6 +1,6 @@
-"""The switches in `/proc/sys/net` that make the machine a router, in the calling thread's network namespace.
+"""The sysctls in `/proc/sys/net` that make the host a router, in the calling thread's network namespace.
 
-Nothing is switched back: others may have come to rely on it.
+Nothing is reverted, since other software may have come to rely on it.
 """
 
 from collections.abc import Mapping
@@ -45,7 +45,7 @@ def set_sysctls(values: Mapping[str, int]) -> list[str]:
 
 
 def set_of_link(version: str, link: str, **values: int) -> list[str]:
-    """Set switches of one link, and return those that differed; `version` is "ipv4" or "ipv6"."""
+    """Set the sysctls of one link, and return those that differed; `version` is "ipv4" or "ipv6"."""
     return set_sysctls({f"{version}/conf/{link}/{name}": value for name, value in values.items()})
 
 

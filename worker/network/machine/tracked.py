@@ -1,7 +1,7 @@
-"""Have the kernel forget what it remembers of ways to this node's tasks when those ways lead nowhere.
+"""Delete the conntrack entries of flows to this node's tasks that no longer lead anywhere.
 
-Only the first packet is dealt out: who keeps sending over UDP would never reach another task. Methods block for a
-moment, as the kernel walks its whole table for each question. What was handed to other nodes is in mesh/handed.py.
+Only the first packet is load-balanced, so a UDP client that keeps sending would never reach another task. Methods block
+briefly, as the kernel walks its whole table for each query. Flows to other nodes are in mesh/forwarded_flows.py.
 """
 
 import socket
@@ -19,7 +19,7 @@ ANY = 0
 """As a port's number: all of its family and protocol."""
 
 _QUESTIONS_MAX = 4
-"""About more ports than these the kernel is asked at once."""
+"""For more ports than this, a single query covers all."""
 
 
 class Tracked:
@@ -29,7 +29,7 @@ class Tracked:
         self._conntrack = Conntrack()
 
     def mend_conversations(self, ports: Iterable[Port], own: OpenPorts, subnets: Collection[IPv4Network]) -> None:
-        """Have those who talk to `ports` over UDP be dealt to a task anew, unless theirs is still there."""
+        """Have UDP flows to `ports` load-balanced again, unless their task is still there."""
         is_own = cache(listeners.is_own)
         self.forget(
             [port for port in ports if port.protocol == "udp"],
@@ -46,7 +46,7 @@ class Tracked:
     def forget(
         self, ports: Iterable[Port], is_to_go: Callable[[Port, Conversation], bool], *, but_connected: bool = False
     ) -> None:
-        """Forget those conversations with `ports` that are to go."""
+        """Delete the entries for `ports` that `should_delete` selects."""
         for port, conversation in self.with_ports(ports, but_connected=but_connected):
             if is_to_go(port, conversation):
                 self._conntrack.forget(conversation)

@@ -1,7 +1,7 @@
-"""The mesh's VXLAN device, its routes and its routing rule. Methods block for a moment: call them from one thread.
+"""The mesh's VXLAN device, its routes and its routing rule. Methods block briefly: call them from one thread.
 
-The device has a route for the ways from this node, and a table for marked answers. Both lead to a gateway that is
-nobody: the table `netdev` puts a peer's hardware address in the place of that one's (rules.py).
+The device has a route for the path addresses from this node, and a table for marked replies. Both lead to a placeholder
+gateway, whose hardware address the `netdev` table replaces with the peer's (rules.py).
 """
 
 import socket
@@ -37,7 +37,7 @@ _SOCKET_FAMILIES = {IPV4: socket.AF_INET, IPV6: socket.AF_INET6}
 
 
 class Shape(NamedTuple):
-    """What the device is to be. `subnets` are the bridge's."""
+    """The desired configuration of the device. `subnets` are the bridge's."""
 
     end: End
     mark: int
@@ -56,7 +56,9 @@ class Device:
         self._tunnel = Tunnel(MESH, MESH_VNI, self._door)
 
     def converge(self, shape: Shape, peers: Collection[Peer]) -> None:
-        """Have all be there, whatever was before. Raises FailedPrecondition when there can be no tunnel."""
+        """Create or repair everything, whatever the previous state. Raises FailedPrecondition if no tunnel
+        is possible.
+        """
         self._tunnel.converge(shape.end, _with_gateway(shape, peers))
         self.furnish(shape)
 
@@ -99,7 +101,7 @@ class Device:
         return changed
 
     def furnish(self, shape: Shape) -> None:
-        """Give the device its switches, addresses, routes and rule, as far as it lacks them."""
+        """Add the device's missing sysctls, addresses, routes and rule."""
         self.set_sysctls(shape)
         wanted = [route for family in shape.families for route in self._routes(family, shape)]
         self._door.ask([self._address(family, shape) for family in shape.families], accept=EXISTS)

@@ -1,7 +1,7 @@
-"""Have the kernel forget what this node has handed to another that has no task for it any more, or is gone.
+"""Delete the conntrack entries of flows forwarded to a node that no longer has a task for them, or is gone.
 
-The client's next packet is then dealt anew: a task answers it, or resets the connection. The picture says what is
-astray; this module chooses what the kernel is asked about.
+The client's next packet is then load-balanced again: a task answers it, or resets the connection. `MeshState` decides
+what is stale; this module chooses which entries to query.
 """
 
 from collections.abc import Callable, Collection, Iterable
@@ -17,17 +17,17 @@ from pyswarm.worker.network.mesh.ways import ends_of
 
 
 class Handed:
-    """Methods block for a moment: call them from one thread."""
+    """Methods block briefly: call them from one thread."""
 
     def __init__(self, tracked: Tracked) -> None:
         self._tracked = tracked
 
     def mend(self, picture: Picture, ports: Iterable[Port]) -> None:
-        """Look at what goes to ports that some node has given up, or that are dealt since now or no longer."""
+        """Check the flows to ports that a node no longer serves, or that just entered or left the mesh."""
         self._tracked.forget(ports, partial(_is_to_go, picture, cache(listeners.is_own)), but_connected=True)
 
     def mend_all(self, picture: Picture, families: Collection[Family]) -> None:
-        """Look at everything: after a node was lost, and when nothing is known of what went before."""
+        """Check all flows: after a node was lost, and when the previous state is unknown."""
         self._tracked.forget(_all_of(families), partial(_is_to_go, picture, cache(listeners.is_own)))
 
     def forget_all(self) -> None:

@@ -1,6 +1,6 @@
-"""Keep the kernel in step with the picture of the mesh: device, tables, other firewalls, tracked connections.
+"""Apply the mesh's state to the kernel: device, tables, other firewalls, and conntrack entries.
 
-Methods block for a moment: call them from one thread. After a failure, whatever comes next compares everything.
+Methods block briefly: call them from one thread. After a failure, the next call does a full resync.
 """
 
 from collections.abc import Callable, Iterator
@@ -64,7 +64,7 @@ class Mesh:
         self._unreachable: frozenset[int] = frozenset()
 
     def converge(self, views: Views) -> None:
-        """Compare all there is with `views` and do what differs, interrupting nobody."""
+        """Do a full resync with `views`, without interrupting traffic."""
         self._views, self._in_force, self.troubles = views, None, ()
         with self._changing():
             picture = Picture(views.place, self._data_path, can_ipv6=routing_switches.has_ipv6())
@@ -94,7 +94,9 @@ class Mesh:
                 self.converge(views)
 
     def count_own(self, tasks: dict[Port, int]) -> None:
-        """Take in how many tasks have these ports open on this node. A failure is the mesh's alone: `look` mends it."""
+        """Record how many tasks have these ports open on this node. A failure affects only the mesh; `resync` repairs
+        it.
+        """
         if self._in_force is None or self._is_in_doubt:
             return
         picture, _ = self._in_force
@@ -138,7 +140,7 @@ class Mesh:
         self._is_in_doubt = True
 
     def look(self, *, have_rules_changed: bool) -> None:
-        """Restore what others have broken, see which ports processes have, and end when the last connection has."""
+        """Repair changes by other programs, recheck the host's listeners, and shut down after the last connection."""
         if self._views is None:
             return
         if self._is_in_doubt:
@@ -217,13 +219,13 @@ class Mesh:
         return True
 
     def _or_converge(self, attempt: Callable[[], bool]) -> None:
-        """Make an attempt that goes by what is in force; compare everything when it gives up or fails."""
+        """Try an incremental change; do a full resync if it declines or fails."""
         assert self._views is not None
         try:
             if attempt():
                 return
         except (SwarmError, OSError) as error:
-            log.warning("the routing mesh is not as it was left: it is set up again", reason=str(error))
+            log.warning("failed to update the routing mesh: setting it up again", reason=str(error))
         self.converge(self._views)
 
     def _take_down(self) -> None:

@@ -1,9 +1,9 @@
-"""What this node makes of the mesh's view: whom it can reach, what it deals to whom, and what is astray (pure).
+"""The mesh state computed from its view: reachable peers, which ports go to which nodes, and stale flows (pure).
 
-The tasks of other nodes count as the managers tell them; this node's own count while their ports are open here.
-A port that this node serves itself is dealt only to peers that are known to be reached: a firewall that keeps the
-tunnel shut must not cost connections that need no tunnel. A peer that is known to be unreachable is skipped
-for every port that another node serves.
+Other nodes' tasks count as the managers report them; this node's count while their ports are open here. A port that
+this node serves itself is forwarded only to peers that are known to be reachable: a firewall that blocks the tunnel
+must not break connections that need no tunnel. A peer that is known to be unreachable is skipped for every port that
+another node serves.
 """
 
 from collections import Counter
@@ -21,13 +21,13 @@ from pyswarm.worker.network.views import Turn
 
 _USUAL_MTU = 1500
 _MTU_MIN = 1280
-"""What IPv6 needs. Where the uplink takes less, the tunnel's own packets are cut into pieces."""
+"""The minimum for IPv6. If the uplink's MTU is smaller, the tunnel's outer packets are fragmented."""
 
 _PORTS_NAMED = 8
 
 
 class Difference(NamedTuple):
-    """What news have changed. `given_up`: ports that a node has no task for any more; `lost`: nodes that are gone."""
+    """What an update changed. `given_up`: ports that a node no longer has a task for; `lost`: nodes that are gone."""
 
     peers: list[Turn[Peer]]
     given_up: set[Port]
@@ -37,7 +37,7 @@ class Difference(NamedTuple):
 
 
 class Picture:
-    """It begins empty, and takes in turns at a cost that depends on them alone."""
+    """Starts empty, and applies deltas at a cost that depends only on them."""
 
     def __init__(self, place: OwnPlace, data_path: DataPath, *, can_ipv6: bool) -> None:
         self.place = place
@@ -52,7 +52,7 @@ class Picture:
         self._with_ipv6 = 0
         self._taken: frozenset[Port] = frozenset()
         self._reached: frozenset[int] | None = None
-        """The peers that have answered through the tunnel; None where nobody asks them."""
+        """The peers that have answered through the tunnel; None if they are not probed."""
         self._holders: dict[tuple[str, int], set[int]] = {}
         """By protocol and port, the nodes with a share."""
         self._unreachable: frozenset[int] = frozenset()
@@ -77,13 +77,13 @@ class Picture:
         found = _no_difference()
         for old, new in shares:
             share = new or old
-            assert share is not None, "a turn is of something"
+            assert share is not None, "a delta has an old or a new value"
             self._with_ipv6 += bool(new and new.has_ipv6) - bool(old and old.has_ipv6)
             self._note(share, is_gone=new is None)
             self._settle(share.protocol, share.port, share.node_number, found)
         for before, after in peers:
             peer = after or before
-            assert peer is not None, "a turn is of something"
+            assert peer is not None, "a delta has an old or a new value"
             if peer.number != self.place.number:
                 self._take_peer(peer.number, after, found)
         return found
@@ -106,7 +106,7 @@ class Picture:
                 self._settle(protocol, port, node, _no_difference())
 
     def set_unreachable(self, nodes: frozenset[int]) -> set[Port]:
-        """Skip these peers where possible. Return the ports whose flows may have to move (`is_astray`)."""
+        """Skip these peers where possible. Return the ports whose flows may have to move (`is_stale`)."""
         before, self._unreachable = self._unreachable, nodes
         keys = sorted((key, node) for node in before ^ nodes for key in self._shares.get(node, ()))
         for (protocol, port), node in keys:
@@ -114,13 +114,13 @@ class Picture:
         return {Port(family, *key) for key, _ in keys for family in self._families}
 
     def leave_out(self, listened_on: Collection[tuple[str, int]]) -> set[Port]:
-        """Leave these ports to the machine's processes, and no others; return those of which that is news."""
+        """Leave exactly these ports to the host's processes; return those for which that changed."""
         ports = (Port(family, *each) for each in listened_on for family in self._families)
         self._taken = frozenset(filter(self.slots.has_others, ports))
         return self.slots.leave_out(self._taken)
 
     def is_astray(self, port: Port, node: int, *, is_connected: bool) -> bool:
-        """Whether what was handed to a node is to be dealt anew. A connection stays while the node is there."""
+        """Whether a flow forwarded to a node must be load-balanced again. A connection stays while the node is up."""
         if self.slots.is_dealt(port) and self.slots.tasks(port, node):
             return False
         if node not in self._unreachable and self._is_passed_over(port, node) and self._tasks_of(port, node):

@@ -1,8 +1,8 @@
-"""The mesh's tables but for what deals (pure): chains that are always the same, and the map of peers.
+"""The mesh's nftables rules apart from load balancing (pure): the static chains, and the map of peers.
 
-An entry gives a connection the address of its way (ways.py) and routes it into the device. The other node deals it to a
-task by the rules for its own ports, and marks the answers, which a routing rule sends into the device again. As a frame
-leaves, the way that it is to or from says which peer gets it.
+An entry node DNATs a connection to a path address (path_addresses.py) and routes it into the device. The other node
+sends it to a task by the rules for its own ports, and marks the replies, which a routing rule sends back into the
+device. As a frame leaves, its path address determines which peer gets it.
 """
 
 from collections.abc import Collection, Iterable
@@ -19,7 +19,7 @@ EGRESS = Table("netdev", _NAME)
 
 
 class Seat(NamedTuple):
-    """What the rules say of this node: its number, its data address, and the mesh's bit in marks."""
+    """This node's parameters in the rules: its number, its data address, and the mesh's bit in marks."""
 
     number: int
     address: str
@@ -34,20 +34,20 @@ TABLES = (EGRESS, *map(table_of, FAMILIES))
 
 
 def own_address(family: Family, number: int) -> str:
-    """Return the address of a node's device: the one way that nothing takes."""
+    """Return the address of a node's device: the one path address that no connection uses."""
     return way(family, entry=number, node=number)
 
 
 def chains(family: Family, seat: Seat) -> str:
     """Return the chains of a family's table, which look into the map `ports`.
 
-    - They deal before the node's own rules, which get what is dealt to no other node; and once more after those, for a
-      packet that met both in the middle of a change.
-    - Loopback and bridge have the same addresses on each node, so connections from there get one of the node.
-    - A client may be on the very machine that its connection is handed to. That machine would keep the answers for
-      itself, so they go by the address `nobody` while they are routed.
-    - What is handed to a node that has no task for it any more is dropped, not refused: the entry is about to hear
-      of it, and deals the client's next try to another.
+    - They load-balance before the node's own rules, which get what goes to no other node; and once more after those,
+      for a packet that met both in the middle of a change.
+    - Loopback and bridge have the same addresses on each node, so connections from there are SNATed to the node's.
+    - A client may be on the very host that its connection is forwarded to. That host would deliver the replies
+      locally, so they carry a placeholder address while they are routed.
+    - A packet forwarded to a node that no longer has a task for it is dropped, not refused: the entry node is about
+      to learn that, and sends the client's retry to another node.
     """
     ip = family.word
     is_of_family = (":" not in seat.address) == (family == IPV4)
@@ -96,9 +96,9 @@ def chains(family: Family, seat: Seat) -> str:
 
 
 def egress(table: Table, seat: Seat, families: Collection[Family], peers: Collection[int]) -> str:
-    """Return a script that makes the table which picks a frame's peer; a frame that is on no way stays as it is.
+    """Return a script that creates the table which picks a frame's peer; a frame without a path address is unchanged.
 
-    The mark goes: the tunnel's own packet would be routed by it, into the device again.
+    The mark is cleared, or the tunnel's outer packet would be routed back into the device.
     """
     maps = "".join(f"  map peers_{f.word} {{ type {f.address_type} : ether_addr; }}\n" for f in families)
     picks = "".join(
@@ -119,7 +119,7 @@ table {table} {{
 
 
 def peer_lines(verb: str, table: Table, seat: Seat, families: Iterable[Family], peers: Collection[int]) -> str:
-    """Return the lines that add or delete the ways to and from some peers."""
+    """Return the lines that add or delete the path addresses to and from some peers."""
     return "".join(
         elements(
             verb,

@@ -1,11 +1,11 @@
-"""How an entry deals: a port has a slot for each task of the cluster, and a connection draws one by chance (pure).
+"""Ingress load balancing (pure): a published port has one slot per task, and each new connection picks one at random.
 
     map ports   { protocol . port : goto of_N }       N slots; only ports that other nodes have tasks for
-    map holders { protocol . port . slot : way }      none for this node's own slots: its own rules come next
+    map holders { protocol . port . slot : address }  none for this node's own slots: its own rules come next
     chain of_N  { dnat to (protocol . port . random below N) of holders }
 
-A slot that is given up takes the last one's holder, so a change costs as much as it has tasks. By chance rather than in
-turn, because ports share the chains.
+A freed slot takes the last slot's holder, so the cost of a change is proportional to its tasks. Random rather than
+round-robin, because ports share the chains.
 """
 
 from collections import Counter
@@ -19,7 +19,7 @@ from pyswarm.worker.network.scripts import Table, elements
 
 
 class Slots:
-    """The slots of all ports, and what the tables have not been told of them."""
+    """The slots of all ports, and the changes that are not in the tables yet."""
 
     def __init__(self, own_number: int) -> None:
         self._own = own_number
@@ -27,12 +27,12 @@ class Slots:
         self._held: dict[tuple[Port, int], set[int]] = {}
         self._left_out: set[Port] = set()
         self._sizes: dict[Port, int] = {}
-        """What `ports` says."""
+        """The content of `ports`."""
         self._users: Counter[tuple[Family, int]] = Counter()
         """How many ports go to each chain."""
         self._touched: set[Port] = set()
         self._before: dict[tuple[Port, int], int] = {}
-        """What `holders` says of slots that have changed since; this node's number for nothing."""
+        """The content of `holders` for slots that have changed since; this node's number means no element."""
 
     def tasks(self, port: Port, node: int) -> int:
         return len(self._held.get((port, node), ()))
@@ -67,14 +67,14 @@ class Slots:
             del self._holders[port]
 
     def leave_out(self, ports: Collection[Port]) -> set[Port]:
-        """Deal all ports but these; return those of which that is news."""
+        """Load-balance all ports except these; return those for which that changed."""
         turned = self._left_out.symmetric_difference(ports)
         self._left_out = set(ports)
         self._touched |= turned
         return turned
 
     def script(self) -> str:
-        """Return what tells the tables all that has changed since the last script."""
+        """Return a script that applies all changes since the last script."""
         users: dict[tuple[Family, int], int] = {}
         ports = "".join([line for port in sorted(self._touched) for line in self._resize(port, users)])
         come = [_chain(table_of(family), size) for (family, size), had in users.items() if not had]

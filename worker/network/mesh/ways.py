@@ -1,8 +1,8 @@
-"""The addresses that connections have between an entry and the node that it hands them to (pure).
+"""Path addresses: what a connection is DNATed to between its entry node and the node that serves it (pure).
 
-One address names both nodes. The entry finds the node in it and that node finds the way back, so neither needs a mark
-of the connection, and what one client sends from one port through two entries stays two connections. For IPv4 they are
-of class E, which nobody routes, and which has 28 bits: 14 for each number.
+One address encodes both nodes. The entry node finds the target in it and the target finds the return path, so neither
+needs a connection mark, and what one client sends from one port through two entry nodes stays two connections. IPv4
+uses class E, which is not routed and has 28 bits: 14 for each node number.
 """
 
 from functools import lru_cache
@@ -25,7 +25,7 @@ _WAYS_KEPT = 1 << 15
 
 @lru_cache(maxsize=_WAYS_KEPT)
 def way(family: Family, *, entry: int, node: int) -> str:
-    """Return the address that `entry` sends to what it hands to `node`. No node has the number 0."""
+    """Return the address to which `entry` sends what it forwards to `node`. No node has the number 0."""
     offset = entry << _NUMBER_BITS | node
     return str(IPv4Address(_FIRST + offset) if family == IPV4 else IPv6Address(_FIRST6 + offset))
 
@@ -37,11 +37,11 @@ def ends_of(address: str) -> tuple[int, int] | None:
 
 
 def entry_prefix_length(family: Family) -> int:
-    """Return the length of the prefix that all ways from one entry share."""
+    """Return the length of the prefix that all path addresses from one entry node share."""
     return (32 if family == IPV4 else 128) - _NUMBER_BITS
 
 
 def mask_of_node(family: Family) -> str:
-    """Return the mask that leaves of a way what `way(entry=0)` has."""
+    """Return the mask that reduces a path address to `path_address(entry=0)`."""
     without = _NUMBER_MASK << _NUMBER_BITS
     return str(IPv4Address((1 << 32) - 1 - without) if family == IPV4 else IPv6Address((1 << 128) - 1 - without))

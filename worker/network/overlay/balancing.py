@@ -1,7 +1,7 @@
-"""Which elements the overlay's sets and maps are to have: subnets, local endpoints, virtual addresses (pure).
+"""Compute the elements of the overlay's sets and maps: subnets, local endpoints, and virtual IP backends (pure).
 
-All follows from the views but the slot that a backend has. That is remembered here, so that one backend's change moves
-one other at most, and is taken over from the kernel's elements at the start.
+Everything follows from the views except a backend's slot. Slots are remembered here, so that one backend's change moves
+at most one other, and are adopted from the kernel's elements at the start.
 """
 
 from collections.abc import Collection, Iterable, Mapping

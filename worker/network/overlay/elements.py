@@ -37,7 +37,7 @@ def read(listing: str) -> Listing:
 
 
 def scripts(had: Mapping[tuple[str, str], str], wanted: Mapping[tuple[str, str], str]) -> Iterator[str]:
-    """Yield the transactions that make `wanted` of `had`. Between them no virtual address lacks slots to draw."""
+    """Yield the transactions that turn `had` into `wanted`. Between them, no virtual IP lacks slots."""
     gone = [key for key in had if key not in wanted]
     # Alone and first: a subnet that comes may overlap one that goes.
     subnets = [key for key in gone if key[0] in _OF_SUBNETS]

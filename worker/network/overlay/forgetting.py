@@ -1,7 +1,7 @@
-"""Have conversations forgotten that a virtual address has dealt to an endpoint which is gone.
+"""Delete the conntrack entries of flows that a virtual IP sent to an endpoint which is gone.
 
-Their next packet is then dealt anew; over TCP another backend answers it with a reset. The kernel has to walk its whole
-table to find them, so this is done for all endpoints that have gone meanwhile at once, beside the following of news.
+Their next packet is then load-balanced again; over TCP another backend answers it with a reset. The kernel has to walk
+its whole table to find them, so all removed endpoints are handled in one batch, concurrently with updates.
 """
 
 from collections.abc import Callable, Iterable
@@ -34,7 +34,7 @@ def gone_backends(changes: Iterable[ViewChange]) -> tuple[set[str], set[str]]:
 
 
 def forget(conntrack: Conntrack, is_gone: Callable[[str], bool], *, is_tcp: bool) -> None:
-    """Forget the conversations over TCP, or those over all other protocols, whose partner's address `is_gone`."""
+    """Delete the TCP entries, or those of all other protocols, whose backend address `is_gone`."""
     mark = DEALT_TCP if is_tcp else DEALT_OTHER
     for conversation in conntrack.marked(mark, mark):
         if is_gone(conversation.partner_address):

@@ -12,8 +12,9 @@ ENCRYPTED_TUNNEL: Final = "pswcrypt"
 ENCRYPTING_DEVICE: Final = "pswwg"
 
 VOID: Final = "pswvoid"
-"""Where the default route leads, and so what is for an address that nobody has. The loopback cannot be that: the kernel
-refuses IPv6 packets for it before any rule can answer them with a reset."""
+"""The target of the default route, and so of packets for unassigned addresses. The loopback cannot serve: the kernel
+rejects IPv6 packets for it before any rule can answer them with a reset.
+"""
 
 PLUG_PREFIX: Final = "to"
 
@@ -45,12 +46,12 @@ def host_length(address: str) -> int:
 
 
 def tunnel_mtu(data_address: str, uplink_mtu: int, *, is_encrypted: bool) -> int:
-    """Return the size of the largest packet that leaves an uplink in one piece."""
+    """Return the size of the largest packet that leaves an uplink unfragmented."""
     return (uplink_mtu or USUAL_MTU) - tunnel_overhead_bytes(data_address, is_encrypted=is_encrypted)
 
 
 def link_mtu(network: NetworkSettings, data_address: str, uplink_mtu: int) -> int:
-    """Return the MTU of containers' links. The network's own lowers it; a local one needs no room for a tunnel."""
+    """Return the MTU of containers' links. The network's own lowers it; a local one has no tunnel overhead."""
     if network.is_local:
         mtu = network.mtu or uplink_mtu or USUAL_MTU
     else:

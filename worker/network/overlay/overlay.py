@@ -1,7 +1,7 @@
-"""What the rest of the worker calls of the overlay namespace: follow the views, plug containers in and out.
+"""The async interface to the overlay namespace: follow the views, and attach and detach containers.
 
-The namespace is made with the first network and stays until `remove_everything`: the name server has sockets in it.
-All kernel work goes through one thread, in order; only the search for conversations to forget has one of its own.
+The namespace is created with the first network and stays until `remove_everything`, because the DNS server has sockets
+in it. All kernel work is serialized on one thread; only the search for stale conntrack entries has its own.
 """
 
 import asyncio
@@ -30,7 +30,7 @@ from pyswarm.worker.network.views import Changes, Views
 T = TypeVar("T")
 
 LOOK_SECONDS = 2.0
-"""How often to see whether anybody has changed the namespace."""
+"""How often to check whether other programs have changed the namespace."""
 
 DETAILS_SECONDS = 4.0
 """How often to check the containers' ends of links and the settings of tunnels."""
@@ -58,11 +58,11 @@ class Overlay:
         self._router: Router | None = None
 
     async def converge(self, views: Views) -> None:
-        """Compare all there is with `views` and do what differs, interrupting nobody."""
+        """Do a full resync with `views`, without interrupting traffic."""
         await self._run(lambda: self._converge(views))
 
     async def follow(self, views: Views, changes: Changes) -> None:
-        """Do what `changes` ask for. Conversations with endpoints that are gone are forgotten by `keep`."""
+        """Apply `changes`. `run` deletes the conntrack entries of endpoints that are gone."""
         await self._run(lambda: self._follow(views, changes))
         gone, lost = gone_backends(changes.networks)
         if gone:
@@ -100,7 +100,7 @@ class Overlay:
         return await self._with_router(Router.plugged) or {}
 
     async def keep(self) -> None:
-        """Repair what others break, and forget conversations with endpoints that are gone, until cancelled."""
+        """Repair changes by other programs, and delete the conntrack entries of removed endpoints, until cancelled."""
         async with asyncio.TaskGroup() as group:
             repairing = keep_looking(self.repair, seconds=LOOK_SECONDS, at="the overlay", failures=self.failures)
             group.create_task(repairing, name="repair-overlay")
@@ -108,11 +108,13 @@ class Overlay:
                 self.repair_details, seconds=DETAILS_SECONDS, at="the overlay's links", failures=self.failures
             )
             group.create_task(details, name="repair-overlay-details")
-            forgetting = keep_looking(self._forget_next, seconds=FORGET_APART_SECONDS, at="the overlay's conversations")
+            forgetting = keep_looking(
+                self._forget_next, seconds=FORGET_APART_SECONDS, at="the overlay's conntrack entries"
+            )
             group.create_task(forgetting, name="forget-conversations")
 
     async def repair(self) -> None:
-        """Put back now what somebody else has removed or changed."""
+        """Restore now what other programs have removed or changed."""
         await self._with_router(lambda router: router.repair(self._views))
 
     async def repair_details(self) -> None:
@@ -124,7 +126,7 @@ class Overlay:
         await self._run(self._remove)
 
     async def close(self) -> None:
-        """Let go of the kernel's doors; what was set up stays."""
+        """Close the kernel sockets; the configuration stays."""
         await self._run(self._let_go)
         await self._run(self._encrypting.close)
         await self._run(self._forgetter.shutdown)

@@ -1,10 +1,10 @@
-"""What the two ends of a container's link are given (pure).
+"""The addresses, neighbours and routes of the two ends of a container's overlay veth pair (pure).
 
-Each end has the other as its one neighbour, for good. Nobody ever asks who has an address, so no entry can be stale,
-and none counts towards the 1,024 neighbours that all namespaces of a machine share.
+Each end has the other as its only, permanent neighbour. There is no ARP, so no entry can be stale, and none counts
+towards the 1,024 neighbours that all namespaces of a host share.
 
-The name server's address, 127.0.0.11, is routed over the link: a rule that led there would cost every packet of the
-container time. No other address of the loopback comes that way, because the overlay namespace passes none on.
+The DNS server's address, 127.0.0.11, is routed over the link, because a NAT rule would slow down every packet of the
+container. No other loopback address is reachable that way, because the overlay namespace forwards none.
 """
 
 import string
@@ -30,7 +30,7 @@ def inner_requests(address: str, network: NetworkSettings, link: str, index: int
 
 
 def inner_state(address: str, network: NetworkSettings, link: str) -> LinkState:
-    """Return a container's addresses on a link, and the way to its subnets and to the name server."""
+    """Return a container's addresses on a link, and the routes to its subnets and to the DNS server."""
     addresses, neighbours, routes = [], [], []
     for own, subnet, gateway in zip(
         with_twin(address, network), subnets_of(network), (network.gateway, _GATEWAY6), strict=False
@@ -39,7 +39,7 @@ def inner_state(address: str, network: NetworkSettings, link: str) -> LinkState:
         addresses.append((own, int(length)))
         neighbours.append(Neighbour(0, gateway, hardware_address_of(network.gateway)))
         routes.append(Route(first, int(length), 0, gateway, is_on_link=":" not in own))
-    # Questions leave by the link with the lowest number, also once the first one has been taken away.
+    # DNS queries leave by the link with the lowest number, also after the first one has been removed.
     metric = int(link[len(link.rstrip(string.digits)) :] or 0)
     # In the table that is looked at first, which has all other addresses of the loopback.
     names = Route(

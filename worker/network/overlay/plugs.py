@@ -1,7 +1,7 @@
-"""Containers' links to the overlay namespace: a pair of links for each container and network.
+"""Containers' links to the overlay namespace: one veth pair for each container and network.
 
-No file remembers them. The outer link's alias says whose it is, and is given last: a link without one is the rest of an
-attempt that was cut off. Methods block, and are called by one thread.
+No file records them. The outer link's alias identifies its owner and is set last, so a link without one is left over
+from an interrupted attempt. Methods block, and are called by one thread.
 """
 
 import errno
@@ -66,7 +66,7 @@ class Plugs:
         return any(plug.network_id in network_ids for plug in self._by_address.values())
 
     def plug(self, plug: Plug, network: NetworkSettings) -> None:
-        """Have the link be there and pass packets. A container that had the address before loses its link."""
+        """Ensure that the link exists and passes packets. A container that had the address before loses its link."""
         namespace = Path(plug.namespace)
         if not namespaces.is_pinned(namespace):
             raise NotFound(f"container {plug.container_id} has no network namespace at {plug.namespace}")
@@ -112,7 +112,7 @@ class Plugs:
                 self._cut(plug.address)
 
     def converge(self, networks: Mapping[str, NetworkSettings]) -> list[Route]:
-        """Mend the links and their neighbours, remove rests, and return the routes that the links need."""
+        """Repair the links and their neighbours, remove leftovers, and return the routes that the links need."""
         door, links = self._space.door, self._outer_links()
         known = {plug_name(address) for address in self._by_address}
         door.ask([rtnetlink.del_link(name) for name in links.keys() - known], accept=GONE)
@@ -185,11 +185,11 @@ class Plugs:
         routes = plug_ends.outer_routes(plug.address, network, outer.ifindex)
         ways = [*map(rtnetlink.put_neighbour, neighbours), *map(rtnetlink.put_route, routes)]
         door.ask([*ways, rtnetlink.set_link(name, alias=alias)])
-        # The outer end was put up last, and sends at once; that it says so may take a second before Linux 6.8.
+        # The outer end was set up last and sends at once; before Linux 6.8 it may take a second to report carrier.
         if not inner.carries:
             _await(lambda: inside.carries(plug.link), plug)
         if network.subnet6:
-            # The kernel makes an IPv6 address one that receives when it comes to it.
+            # The kernel activates an IPv6 address asynchronously.
             twin = routes[-1].destination
             _await(lambda: any(route.destination == twin for route in inside.routes(LOCAL_TABLE)), plug)
 

@@ -1,7 +1,7 @@
-"""Which peers a tunnel leads to, and which addresses are routed to each (pure).
+"""Compute which peers a tunnel leads to, and which addresses are routed to each (pure).
 
-There is one `Remotes` for the networks that are encrypted and one for those that are not. An endpoint on a node that
-cannot be reached that way has no route, so what is for it is refused.
+There is one `Remotes` for encrypted networks and one for unencrypted ones. An endpoint on a node that the tunnel cannot
+reach has no route, so packets for it are rejected.
 """
 
 from collections.abc import Iterable
@@ -15,7 +15,7 @@ from pyswarm.worker.network.views import Changes, Turn, Views
 
 
 class Hop(NamedTuple):
-    """The way to an address: the node, what both ends of the tunnel take, and the source of our refusals."""
+    """The route to an address: the node, the MTU of both tunnel ends, and the source of our ICMP errors."""
 
     node_number: int
     mtu: int
@@ -45,7 +45,7 @@ class Remotes:
         self.peers = {number: peer for number in self._on_node if (peer := self._reached(number, views)) is not None}
 
     def hops(self) -> dict[str, Hop]:
-        """Return the way to each address of IPv4 and IPv6."""
+        """Return the hop for each IPv4 and IPv6 address."""
         found: dict[str, Hop] = {}
         for number, peer in self.peers.items():
             found |= self._hops(peer, self._on_node[number].items())

@@ -1,6 +1,6 @@
-"""All that is in the overlay namespace, kept in step with the views in the order that interrupts nobody.
+"""Sync everything in the overlay namespace with the views, in an order that interrupts no traffic.
 
-Methods block, and are called by one thread, which is in the machine's namespace.
+Methods block, and are called by one thread, which is in the host's namespace.
 """
 
 import time
@@ -27,7 +27,7 @@ from pyswarm.worker.network.views import Changes, Views
 log = get_logger(__name__)
 
 COMPARE_SECONDS = 10.0
-"""The kernel does not say who has changed a link. What others did while we were at work is found this much later."""
+"""The kernel does not report who changed a link. Foreign changes made during our own are found this much later."""
 
 _COMPARE_SHARE = 0.01
 """With very many routes that comparison waits longer, so that it takes at most this share of the time."""
@@ -49,7 +49,7 @@ class Router:
         self._keeps_apart = False
         """Whether rules and settings were set up once, without which a container would reach every network."""
         self._was_touched = False
-        """Whether somebody else has changed links or routes."""
+        """Whether another program has changed links or routes."""
         self._compare_at: float | None = None
         self._compare_after_seconds = COMPARE_SECONDS
 
@@ -76,7 +76,7 @@ class Router:
         self._is_in_step = False
         try:
             with self._at_work():
-                # Routes name the gateway, and a backend is dealt nothing before it has its route.
+                # Routes name the gateway, and a backend must have its route before it gets connections.
                 self.space.follow(gone, come.values())
                 for way in self._ways:
                     way.follow(views, changes)
@@ -87,11 +87,11 @@ class Router:
         self._is_in_step = True
 
     def repair(self, views: Views) -> None:
-        """Put back what somebody else has changed; costs a few system calls when nobody has."""
+        """Restore what other programs have changed; costs a few system calls if nothing has."""
         self.space.retired.sweep()
         self._tables.spare()
         if not self._is_in_step:
-            return  # who was told of the failure compares again
+            return  # the caller that got the failure resyncs
         if self._tables.may_differ() and self._tables.converge(views):
             log_restored([f"nftables table {TABLE}"], namespace="overlay")
         self.space.changes.clear()
@@ -173,7 +173,7 @@ class Router:
 
     @contextmanager
     def _at_work(self) -> Iterator[None]:
-        """Keep what we change ourselves from being taken for another's doing."""
+        """Keep our own changes from being mistaken for another program's."""
         self._was_touched |= bool(self._watch.causes())
         try:
             yield

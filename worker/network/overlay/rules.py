@@ -1,8 +1,8 @@
-"""The chains of the overlay namespace, as nft's text (pure). They are constant: only elements of sets and maps change.
+"""The nftables chains of the overlay namespace (pure). They are static: only elements of sets and maps change.
 
-A connection for a virtual address draws a slot, and goes to the backend in it. A service with N backends has them in
+A connection to a virtual IP draws a random slot, and goes to the backend in it. A service with N backends has them in
 the slots below N, and draws below the next power of two until it hits one. So each backend has the same share for any
-N, and one that comes or goes changes three elements at most.
+N, and adding or removing one changes at most three elements.
 """
 
 from typing import Final, NamedTuple
@@ -13,9 +13,9 @@ from pyswarm.worker.network.overlay.layout import ENCRYPTED_TUNNEL, ENCRYPTING_D
 TABLE: Final = "pyswarm_overlay"
 
 VIPS: Final = "vips"
-"""Virtual address: the chain that draws its slot. One without backends is absent."""
+"""Virtual IP: the chain that draws its slot. One without backends is absent."""
 BACKENDS: Final = "backends"
-"""Virtual address and slot: an endpoint's address."""
+"""Virtual IP and slot: an endpoint's address."""
 SELVES: Final = "selves"
 """A local endpoint's address, twice: the source that it is given when it calls itself."""
 SAME, PLAIN, ENCRYPTED = "same", "plain", "encrypted"
@@ -24,7 +24,7 @@ HERE: Final = "here"
 """The address of a local endpoint of a network in `PLAIN`: a hash costs a packet a fraction of what ranges do."""
 
 DEALT_TCP, DEALT_OTHER = 1, 2
-"""Bits of the marks of conversations through a virtual address, by which the kernel picks them out of its table."""
+"""Conntrack mark bits of flows through a virtual IP, by which the kernel filters its table for them."""
 
 _SLOT_BITS = 16
 _DRAWS = 10
@@ -75,7 +75,7 @@ def table(family: str) -> str:
 
 
 def _draws(ip: str, slots: int) -> list[str]:
-    # At random, not in turn: services that share a counter and are called in turn would each keep one backend.
+    # Random, not round-robin: services that share a counter and are called alternately would each keep one backend.
     bounds = [slots] * _DRAWS + [slots // 2] if slots > 2 else [slots]
     return [f"meta mark set numgen random mod {n} dnat to {ip} daddr . meta mark map @{BACKENDS}" for n in bounds]
 
@@ -91,7 +91,7 @@ def _hooked(ip: str) -> dict[str, list[str]]:
             "type filter hook prerouting priority -300; policy accept;",
             # Each rule that a packet passes costs it time: what containers send meets one, what they are sent two.
             f"{plugs} {plugs_own} accept",
-            # Where these come from is judged as they pass, unless they belong to a connection that was let through.
+            # Their source is checked in the forward chain, unless they belong to an accepted connection.
             f'iifname "{PLAIN_TUNNEL}" {ip} daddr @{HERE} accept',
             foreign,
             f'iifname "{ENCRYPTED_TUNNEL}" {pair} != @{ENCRYPTED} drop',
@@ -100,7 +100,7 @@ def _hooked(ip: str) -> dict[str, list[str]]:
         "dealing": ["type nat hook prerouting priority -100; policy accept;", f"{ip} daddr vmap @{VIPS}"],
         "passing": [
             "type filter hook forward priority 0; policy drop;",
-            # Before open connections are let through: their partner may be gone.
+            # Before established connections are accepted: their peer may be gone.
             f'oifname "{VOID}" goto nowhere',
             # Not what is related: an error message about a connection must come from the same network, too.
             "ct state established accept",
@@ -122,7 +122,7 @@ def _hooked(ip: str) -> dict[str, list[str]]:
     if ip == "ip":
         question = f"{plugs} ip daddr {OWN_RESOLVER} meta l4proto {{ tcp, udp }} th dport 53"
         wrapped = f'iifname "{ENCRYPTING_DEVICE}" ip daddr 240.0.0.0/4 meta l4proto udp'
-        # Tracked, two questions from one port race for their entry, and one of them is lost.
+        # If tracked, two queries from one port race for their entry, and one of them is lost.
         chains["arriving"] += [f"{question} notrack", f"{wrapped} notrack"]
         chains["entering"] += [
             f"{each} accept" for each in (question, wrapped, f"ip daddr {OWN_RESOLVER} {family.echo}")

@@ -1,6 +1,6 @@
-"""The overlay namespace itself: its doors, its settings, its loopback's addresses, and the link that leads nowhere.
+"""The overlay namespace itself: its netlink socket, sysctls, loopback addresses, and the default route's dummy link.
 
-Methods block, and are called by one thread, which is in the machine's namespace.
+Methods block, and are called by one thread, which is in the host's namespace.
 """
 
 import errno
@@ -39,21 +39,21 @@ _OF_IPV4 = {
     "ipv4/conf/default/rp_filter": 1,
     "ipv4/conf/all/accept_local": 0,
     "ipv4/conf/default/accept_local": 0,
-    # The name server's address is one of the loopback. Of all else for those or from them, no rule lets any through.
+    # The DNS server has a loopback address. The rules accept no other packets to or from loopback addresses.
     "ipv4/conf/all/route_localnet": 1,
     "ipv4/conf/all/send_redirects": 0,
     "ipv4/conf/default/send_redirects": 0,
     # The link that leads nowhere has no carrier.
     "ipv4/conf/all/ignore_routes_with_linkdown": 0,
     "ipv4/conf/default/ignore_routes_with_linkdown": 0,
-    # Each packet for an address that nobody has is answered, not one a second.
+    # Answer every packet for an unassigned address, not one per second.
     "ipv4/icmp_ratelimit": 0,
 }
 _OF_IPV6 = {
     "ipv6/conf/all/disable_ipv6": 0,
     "ipv6/conf/default/disable_ipv6": 0,
     "ipv6/conf/all/forwarding": 1,
-    # Links get no address of their own, so they send neither questions nor redirects.
+    # Links get no link-local address, so they send neither solicitations nor redirects.
     "ipv6/conf/default/addr_gen_mode": 1,
     "ipv6/conf/all/ignore_routes_with_linkdown": 0,
     "ipv6/conf/default/ignore_routes_with_linkdown": 0,
@@ -67,7 +67,7 @@ _OF_TRACKING = {
 }
 
 TRACKED_LEAST = 262_144
-"""Connections that the machine is to have room for."""
+"""The minimum number of connections that the host must be able to track."""
 
 _DEFAULT_RULES = {0: LOCAL_TABLE, 32766: MAIN_TABLE}
 """The table of each routing rule that a new namespace has, by priority."""
@@ -95,7 +95,7 @@ class Space:
             self.namespace.pin(self.path)
             self.changes.append(f"bind mount {self.path}")
         self.changes += self.restore_sysctls()
-        # The name server listens on 127.0.0.11.
+        # The DNS server listens on 127.0.0.11.
         self.changes += restore_link(self.door, "lo", LinkState(addresses=(("127.0.0.1", 8),)))
         self._restore_routing_rules()
         self.door.ask([rtnetlink.new_bridge(VOID, _VOID_ADDRESS)], accept=EXISTS)
@@ -136,7 +136,7 @@ class Space:
         self.set_link_sysctls(tunnel, has_ipv6=self.has_ipv6, rp_filter=0, accept_local=1)
 
     def remove(self) -> None:
-        """Remove the links first: the namespace itself lives for as long as anybody has a socket in it."""
+        """Remove the links first: the namespace itself lives as long as any process has a socket in it."""
         self.retired.sweep()
         links = [link.name for link in self.door.links() if link.ifindex != LOOPBACK_INDEX and link.kind]
         self.door.ask([rtnetlink.del_link(name) for name in links], accept=GONE)

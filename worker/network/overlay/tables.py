@@ -30,17 +30,17 @@ class Tables:
         self._families = ("ip", "ip6") if space.has_ipv6 else ("ip",)
         self._balancing = Balancing(Views(), {})
         self._generation = 0
-        """The generation that the rules have if nobody else changes them."""
+        """The expected ruleset generation if no other program changes the rules."""
         self._is_whole = False
 
     def converge(self, views: Views) -> bool:
-        """Have chains and elements be as the views ask; what is so already is not touched. Return whether any was."""
+        """Sync chains and elements with the views, touching only what differs. Return whether anything changed."""
         self._generation, self._is_whole = self._filter.generation(), False
         generation_before = self._generation
         try:
             self._fill(views, self._framed())
         except Internal as error:
-            log.warning("the overlay's rules cannot be changed in place: they are set up anew", reason=error.message)
+            log.warning("failed to update the overlay's rules in place: recreating them", reason=error.message)
             self._load(anew=self._families)
             self._fill(views, {})
         self._is_whole = True
@@ -50,7 +50,7 @@ class Tables:
         self._change(*self._balancing.follow(views, changes.networks))
 
     def may_differ(self) -> bool:
-        """Whether the last `converge` has failed, or somebody else has changed rules of the namespace since."""
+        """Whether the last `converge` failed, or another program has changed the namespace's rules since."""
         return not self._is_whole or self._filter.generation() != self._generation
 
     def spare(self) -> None:
@@ -71,7 +71,7 @@ class Tables:
         return {key: value for listing in listed.values() for key, value in listing.elements.items()}
 
     def _load(self, *, anew: tuple[str, ...]) -> dict[str, Listing]:
-        """Replace all chains in one transaction. The elements stay, but in the tables that are made `anew`."""
+        """Replace all chains in one transaction. The elements stay, except in the tables listed in `recreate`."""
         self._run(
             "".join(
                 f"add table {family} {TABLE}\n{'delete' if family in anew else 'flush'} table {family} {TABLE}\n"

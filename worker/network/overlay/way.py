@@ -1,6 +1,7 @@
-"""The way to the endpoints of other nodes: a tunnel, there only while it has peers, and a route for each address.
+"""The path to other nodes' endpoints: a tunnel, which exists only while it has peers, and a route for each address.
 
-That of encrypted networks runs inside of the encrypting device, between the nodes' stand-ins, and has no other exit.
+The tunnel of encrypted networks runs inside the encrypting device, between the nodes' tunnel addresses, and has no
+other exit.
 """
 
 from collections.abc import Collection, Iterable
@@ -22,9 +23,9 @@ from pyswarm.worker.network.views import Changes, Turn, Views
 
 
 class Encrypting(Protocol):
-    """Keeps `layout.ENCRYPTING_DEVICE`, which leads from this node's stand-in to those of its peers.
+    """Manages `layout.ENCRYPTING_DEVICE`, which leads from this node's tunnel address to those of its peers.
 
-    Methods block, and are called by a thread in the machine's namespace.
+    Methods block, and are called by a thread in the host's namespace.
     """
 
     def converge(self, *, namespace: Path, place: OwnPlace, peers: Collection[Peer], mtu: int) -> list[str]:
@@ -146,7 +147,7 @@ class EncryptedWay(Way):
 
 
 def ways(space: Space, data_path: DataPath, machine: Door, encrypting: Encrypting) -> tuple[Way, Way]:
-    """Return both ways; `machine` is a door of the namespace that has the data address."""
+    """Return both paths; `machine` is a netlink socket in the namespace that has the data address."""
     plain = Tunnel(layout.PLAIN_TUNNEL, OVERLAY_VNI, space.door, made_at=(machine, space.path))
     encrypted = Tunnel(layout.ENCRYPTED_TUNNEL, ENCRYPTED_VNI, space.door)
     return Way(space, data_path, plain), EncryptedWay(space, data_path, encrypted, encrypting)

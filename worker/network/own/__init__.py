@@ -1,4 +1,4 @@
-"""Containers of one's own in the node's network: what each has while it runs, and the kernel's part of that.
+"""Standalone containers in the node's network: each one's sandbox while it runs, and the kernel state for it.
 
-Which networks, addresses and ports they get is decided in `worker/local/networks`.
+Their networks, addresses and ports are allocated in `worker/standalone/networks`.
 """

@@ -1,4 +1,4 @@
-"""Give a container of one's own what its `Presence` says, and take it away. Its caller asks for one thing at a time."""
+"""Create, update and remove the network sandbox of a standalone container. The caller serializes its calls."""
 
 import asyncio
 from collections.abc import Collection, Mapping
@@ -49,7 +49,7 @@ class OwnContainers:
         return {id: presence for id, presence in self.present.items() if _has_namespace(presence)}
 
     async def mend(self) -> None:
-        """Take away the links that a predecessor made and did not note, and make those that were deleted since."""
+        """Remove links that a predecessor created but did not record, and recreate those that were deleted since."""
         plugged = await self._overlay.plugged()
         for id in filter(is_own_id, sorted({*plugged, *self.present})):
             seats = self.present[id].seats if id in self.present else ()
@@ -63,7 +63,7 @@ class OwnContainers:
                         log.warning("a container's link cannot be made again", container=id, reason=str(error))
 
     async def put(self, wanted: Presence) -> Presence:
-        """Have a container be so, and return it with its address. After a failure it is as it was before."""
+        """Apply a container's desired sandbox, and return it with its address. A failure rolls it back."""
         had = self.present.get(wanted.id)
         try:
             made = await self._turn(had, wanted) if _has_namespace(wanted) else wanted
@@ -158,9 +158,9 @@ def _has_namespace(presence: Presence) -> bool:
 
 
 def _lead(presence: Presence, namespace: Path, gone: Collection[Seat]) -> str:
-    """Lead what is for the gateways of this node's networks to the machine, and its ports to its first address.
+    """Route the gateways of local networks to the host, and redirect the container's ports to its first address.
 
-    Return the address that its questions for names come from, "" if it is on no network that has names.
+    Return the source address of its DNS queries, "" if it is on no network with DNS.
     """
     if not presence.joining.link:
         return ""  # the routes went with the link

@@ -1,7 +1,7 @@
-"""The rules by which the machine and the world get to containers of one's own (pure).
+"""The DNAT rules by which the host and outside clients reach standalone containers (pure).
 
-Both lead to a container's link to the machine: its published ports, and for the machine itself its addresses on this
-node's networks. Sources are translated by the bridge's own table (machine/plan.py).
+Both kinds lead to a container's link to the host: its published ports, and for the host itself its addresses on local
+networks. Sources are translated by the bridge's own table (host/plan.py).
 """
 
 from collections.abc import Iterable
@@ -74,9 +74,9 @@ def change(*, gone: Iterable[Entry], come: Iterable[Entry]) -> str:
 
 
 def whole(table: Table, family: Family, entries: Iterable[Entry]) -> str:
-    """Return a script that makes a family's table. It deals before the mesh and the ports of tasks do.
+    """Return a script that creates a family's table. It runs before the rules of the mesh and of tasks' ports.
 
-    What comes from a link is never for the loopback: a neighbour can send a packet to 127.0.0.1, too.
+    Packets from a link never match a loopback address: a neighbour can send a packet to 127.0.0.1, too.
     """
     ip, kind = family.word, family.address_type
     loopback = "127.0.0.0/8" if family == IPV4 else "::1"

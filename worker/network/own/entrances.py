@@ -1,7 +1,7 @@
-"""Keep the machine's ways to containers of one's own in step: the tables, and the link that has their gateways.
+"""Maintain the host's access to standalone containers: the DNAT tables, and the link that holds their gateways.
 
-That link carries nothing. It makes each gateway an address of the machine, and gives the machine a route to each
-subnet. Methods block for a moment: call them from one thread.
+That link carries no traffic. It makes each gateway a local address, and gives the host a route to each subnet. Methods
+block briefly: call them from one thread.
 """
 
 from collections import Counter
@@ -42,7 +42,7 @@ class OwnEntrances:
         self._written = dumps.Census()
 
     def start(self, entrances: Mapping[str, Entrances]) -> None:
-        """Have these be all there are, interrupting nobody."""
+        """Replace all access rules by these, without interrupting traffic."""
         self._of = {id: each for id, each in entrances.items() if each != _NONE}
         self._gateways = Counter(gateway for each in self._of.values() for gateway in each.gateways)
         self._update_firewall()
@@ -53,7 +53,7 @@ class OwnEntrances:
                 door.ask([rtnetlink.del_link(GATEWAYS_LINK)], accept=GONE)
 
     def put(self, id: str, wanted: Entrances = _NONE) -> None:
-        """Have these be a container's entrances, and no others."""
+        """Replace one container's access rules."""
         had = self._of.pop(id, _NONE)
         if wanted != _NONE:
             self._of[id] = wanted
@@ -66,7 +66,7 @@ class OwnEntrances:
         if set(self._gateways) != before:
             self._converge_gateways()
         self._change(had.entries - wanted.entries, wanted.entries - had.entries)
-        # Only the first packet is dealt out: who keeps sending would never reach the port's new holder.
+        # Only the first packet is DNATed: a client that keeps sending would never reach the port's new owner.
         is_own = cache(listeners.is_own)
         turned = [Port(family, "udp", number) for family, number in had.udp_ports ^ wanted.udp_ports]
         self._tracked.forget(turned, lambda _, conversation: is_own(conversation.address))

@@ -1,4 +1,4 @@
-"""What a container of one's own has of the node's network while it runs, and the views that follow from it (pure)."""
+"""The network sandbox of a running standalone container, and the view updates that follow from it (pure)."""
 
 from collections.abc import Iterable
 
@@ -15,7 +15,7 @@ from pyswarm.worker.network.wiring import free_link
 
 
 class Seat(Struct, frozen=True, omit_defaults=True):
-    """Its place on a network of this node or of the cluster. `links` are (alias, name), for it alone."""
+    """An attachment to a local or cluster network. `links` are (alias, name), for this container only."""
 
     network_id: str
     network: NetworkSettings
@@ -35,7 +35,8 @@ class Presence(Struct, frozen=True, omit_defaults=True):
 
     Nor has one that was disconnected from its last network. Its `ports` stay reserved, and are closed.
 
-    `address` and `gateway` are those of its link to the machine. `has_names`: its resolv.conf names our server.
+    `address` and `gateway` are those of its link to the host. `has_names`: its resolv.conf names our DNS server.
+    `seats` are its network attachments.
     """
 
     id: str
@@ -57,7 +58,7 @@ class Presence(Struct, frozen=True, omit_defaults=True):
 
 
 def seated(presence: Presence, seats: tuple[Seat, ...], *, is_on_bridge: bool) -> Presence:
-    """Return a container on these networks, with the link to the machine and the fence that go with them."""
+    """Return the sandbox on these networks, with the matching link to the host and isolation settings."""
     joining = presence.joining
     if seats or is_on_bridge:
         if not joining.link:
@@ -71,7 +72,7 @@ def seated(presence: Presence, seats: tuple[Seat, ...], *, is_on_bridge: bool) -
 
 
 def arrivals(presences: Iterable[Presence], views: Views) -> News:
-    """Return the news that put containers into the views of this node's networks, which begin with their first one."""
+    """Return the update that adds containers to the views of local networks; a network appears with its first one."""
     told, known = [], set[str]()
     for presence in presences:
         for seat in presence.seats:
@@ -84,7 +85,7 @@ def arrivals(presences: Iterable[Presence], views: Views) -> News:
 
 
 def departures(seats: Iterable[Seat], views: Views) -> News:
-    """Return the news that take one container's seats out of the views. A network goes with its last one."""
+    """Return the update that removes one container's attachments from the views. A network goes with its last one."""
     left = [
         (seat, len(view.endpoints))
         for seat in seats
@@ -97,7 +98,7 @@ def departures(seats: Iterable[Seat], views: Views) -> News:
 
 
 def shadowing(present: Iterable[Presence], shares: Iterable[Share]) -> tuple[NetworkTrouble, ...]:
-    """Return which published ports of services lead to containers of one's own on this node: those come first."""
+    """Report services' published ports that are shadowed by a standalone container on this node, which has priority."""
     holders = {(port.host_port, port.protocol): each.name for each in present for port in each.open_ports}
     both = sorted(holders.keys() & {(share.port, share.protocol) for share in shares}) if holders else []
     if not both:

@@ -1,4 +1,4 @@
-"""A file for each `Presence`, by which the next worker goes on. Nothing is synced: containers last until a boot."""
+"""One file per `Sandbox`, from which the next worker resumes. Never synced: containers last only until a boot."""
 
 from pathlib import Path
 
@@ -22,7 +22,7 @@ class PresenceFiles:
             try:
                 found[file.stem] = json.decode(file.read_bytes(), type=Presence)
             except DecodeError as error:
-                log.warning("what a container had of the network cannot be read", file=file, error=error)
+                log.warning("removing a container's damaged network sandbox file", file=file, error=error)
                 file.unlink()
         return found
 

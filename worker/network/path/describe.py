@@ -1,7 +1,7 @@
-"""Find what a node tells the managers of its way to other nodes: address, MTU, routes, and what its kernel can.
+"""Detect the node's data path for the managers: address, MTU, routes, and what its kernel supports.
 
-What the kernel can is tried, once in a process, in a network namespace that lasts as long as the trial: a module that
-is missing, or a rule that is too new, shows there and not when the first task starts.
+Kernel support is tested once per process, in a temporary network namespace: a missing module, or a rule that is too
+new, shows there and not when the first task starts.
 """
 
 import socket
@@ -40,7 +40,7 @@ table inet trial {
 
 
 class _Kernel(NamedTuple):
-    """Each says why the kernel cannot have that, or is empty."""
+    """Each field is the reason why the kernel does not support that feature, or empty."""
 
     overlay: str
     mesh: str

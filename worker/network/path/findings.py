@@ -1,4 +1,4 @@
-"""Put what the probes have found into words, each with its remedy (pure). Peers with one fault share a sentence."""
+"""Turn probe results into problem messages with remedies (pure). Peers with the same fault share a message."""
 
 from collections.abc import Collection, Iterable, Sequence
 from typing import NamedTuple
@@ -45,7 +45,7 @@ def isolation_of(probed: Collection[Way], silent: Collection[Way], *, port: int)
 
 
 def without_offload(own: Peer, devices: Collection[str]) -> NetworkTrouble:
-    """Return what there is to say of tunnels whose checksum offload is switched off."""
+    """Return the message about tunnels whose checksum offload is switched off."""
     return NetworkTrouble(
         f"{own.hostname} computes the checksums of packets in tunnels itself ({', '.join(sorted(devices))}), because "
         "its network card spoils them: all packets pass, and large transfers are slower",

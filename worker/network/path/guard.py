@@ -1,7 +1,7 @@
-"""Keep the rules of `guard_rules.py` in force for the node's peers, for overlay networks and the mesh alike.
+"""Maintain the rules of `guard_rules.py`, which admit only peers to the data path port, for overlay and mesh alike.
 
-It is the first follower of the views, so a port is guarded before a tunnel listens on it. When the last peer has gone
-the port hears nobody, and the table goes with the next look: by then the tunnels have gone.
+It is the first follower of the views, so a port is guarded before a tunnel listens on it. After the last peer has gone
+the port accepts nothing, and the next resync removes the table; by then the tunnels are gone.
 """
 
 import asyncio
@@ -23,7 +23,7 @@ from pyswarm.worker.network.scripts import removal
 from pyswarm.worker.network.views import Changes, Views
 
 LOOK_SECONDS = 2.0
-"""How often to see whether anybody has changed the machine's rules."""
+"""How often to check whether other programs have changed the host's rules."""
 
 
 class Guard:
@@ -36,7 +36,7 @@ class Guard:
         self._ports: Ports | None = None
         """What the table is to guard; None while there is to be none."""
         self._peers: Counter[Address] = Counter()
-        """Two peers have one address for a moment when a machine joins anew, or takes another's address."""
+        """Two peers briefly share an address when a machine rejoins, or takes over another's address."""
         self._looked_at = 0
         """Which generation of the machine's rules is known to hold the table."""
 
@@ -48,7 +48,7 @@ class Guard:
             await self._run(lambda: self._follow(views, changes))
 
     async def keep(self) -> None:
-        """Have the rules be there until cancelled: who loads a firewall's own ones anew may remove all others."""
+        """Restore the rules periodically until cancelled: reloading another firewall may remove them."""
         await keep_looking(
             self.look, seconds=LOOK_SECONDS, at="the rules for the data path port", failures=self.failures
         )
@@ -62,7 +62,7 @@ class Guard:
         await self.converge(Views())
 
     async def close(self) -> None:
-        """Let go of the kernel's door; the rules stay."""
+        """Close the kernel socket; the rules stay."""
         await self._run(self._close_door)
         self._thread.shutdown()
 
@@ -97,7 +97,7 @@ class Guard:
             for script in scripts:
                 self._filter.run(script)
         except Internal:
-            self._compare()  # somebody has removed the table since the last look
+            self._compare()  # another program has removed the table since the last resync
 
     def _ports_of(self, views: Views) -> Ports:
         is_encrypted = any(view.settings.is_encrypted for view in views.networks.values())

@@ -1,9 +1,9 @@
-"""Decide the rules by which the data path port hears the node's peers and nobody else (pure).
+"""The nftables rules that admit only the node's peers to the data path port (pure).
 
-VXLAN knows no sender but the address on the packet. So containers must not get to send with their machine's address,
+VXLAN identifies a sender only by its source address. So containers must not be able to send with their host's address,
 which masquerading gives them, nor with a peer's, which they could forge. Docker in swarm mode shares the port: packets
-with other network identifiers than ours are not judged. Packets between peers are not tracked, because each direction
-of each connection inside would be a conversation that is never answered.
+with other VNIs than ours are not filtered. Packets between peers are not tracked, because each direction of each inner
+connection would be a conntrack entry that is never answered.
 """
 
 import re
@@ -37,7 +37,9 @@ _ELEMENTS_AT_ONCE = 500
 
 
 class Ports(Struct, frozen=True):
-    """`is_encrypted`: the port after `port` is WireGuard's, at the node's own `address`. Otherwise it is anybody's."""
+    """`is_encrypted`: the port after `port` is WireGuard's, at the node's own `address`. Otherwise it is
+    not guarded.
+    """
 
     port: int
     is_encrypted: bool = False
@@ -100,10 +102,10 @@ def _chains(ports: Ports) -> dict[str, tuple[str, list[tuple[str, str]]]]:
         *((f"{family} saddr @{name} notrack accept", f"from {name}") for family, name in _FAMILIES),
         ("drop", "from a stranger"),
     ]
-    # A fragment too short to show its identifier does not match the first rule, and is judged.
+    # A fragment too short to show its VNI does not match the first rule, and is checked.
     arriving = [(f"{to_port} {_VNI} != {_OURS} accept", "of another program"), (f"{to_port} goto judge", f"for {port}")]
     if ports.address is not None:
-        # Nearly all packets are these: one rule decides, without a look into the routes.
+        # Nearly all packets are these: one rule decides, without a route lookup.
         family, name = _FAMILIES[ports.address.version == 6]
         usual = f"{ours} {family} daddr {ports.address} {family} saddr @{name} iifname != {{ {links} }} notrack accept"
         arriving.insert(0, (usual, f"for {ports.address}"))

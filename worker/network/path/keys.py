@@ -1,4 +1,4 @@
-"""The node's WireGuard key: made on the node, once, and never told to anybody. It goes with the worker's state."""
+"""The node's WireGuard private key: generated once on the node and never shared. It is part of the worker's state."""
 
 import base64
 import os

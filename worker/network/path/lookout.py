@@ -1,7 +1,7 @@
-"""Probe the node's peers through each tunnel, answer their probes, and say what does not pass.
+"""Probe the node's peers through each tunnel, answer their probes, and report what does not get through.
 
-It changes nothing of the data path but this: where only packets whose checksum is left to the card are lost, it has the
-kernel compute them for that tunnel. That costs much throughput, so it is undone if it does not help.
+It makes only one change to the data path: if only packets with offloaded checksums are lost, it turns checksum offload
+off for that tunnel. That costs much throughput, so it is undone if it does not help.
 """
 
 import asyncio
@@ -34,14 +34,14 @@ LOOK_SECONDS = 1.0
 _LOGGED_MAX = 10
 
 _LOST = (errno.EAGAIN, errno.ENOBUFS)
-"""Refusals that concern one frame. After any other the tunnel is tapped anew."""
+"""Errors that affect one frame. After any other, the tap is reopened."""
 
 
 class Lookout:
-    """Made in the machine's network namespace.
+    """Created in the host's network namespace.
 
-    `on_reached` is told the numbers of the peers to which the mesh's tunnel is open, whenever they are others.
-    `on_unreachable` gets the ways that new connections should avoid, whenever that set changes.
+    `on_reached` gets the numbers of the peers that the mesh's tunnel reaches, whenever that set changes.
+    `on_unreachable` gets the paths that new connections should avoid, whenever that set changes.
     """
 
     def __init__(
@@ -71,7 +71,7 @@ class Lookout:
         self._tapped_namespace = 0
         self._rounds = Rounds()
         self._on_trial: dict[Tunnel, Way] = {}
-        """The way whose next verdict says whether it has helped to switch a tunnel's offload off."""
+        """The path whose next verdict shows whether turning off a tunnel's offload has helped."""
         self._in_vain: set[Tunnel] = set()
         self._troubles: tuple[NetworkTrouble, ...] = ()
 
@@ -88,7 +88,7 @@ class Lookout:
             await self._let_go()  # the overlay namespace may be meant to go
 
     async def keep(self) -> None:
-        """Look at the peers until cancelled."""
+        """Probe the peers until cancelled."""
         await keep_looking(self._look_once_there_are_peers, seconds=LOOK_SECONDS, at="the way to other nodes")
 
     async def _look_once_there_are_peers(self) -> None:
@@ -97,7 +97,7 @@ class Lookout:
         await self.look()
 
     async def look(self) -> None:
-        """Take in what has come, send the probes that are due, and judge."""
+        """Process received probes, send those that are due, and evaluate the results."""
         if self._has_news.is_set():
             self._has_news.clear()
             self._tunnels = tunnels_of(self._views)
@@ -112,7 +112,7 @@ class Lookout:
         for way, kinds in self._rounds.attempts(now):
             self._reachability.record_probe(way)
             if way.tunnel not in self._taps:
-                # The peer is not to blame, and whoever cannot make the tunnel says why.
+                # The peer is not at fault, and the component that failed to create the tunnel reports why.
                 self._rounds.begin_anew(way, now + LOOK_SECONDS)
             for kind in kinds:
                 probe = Probe(kind, self._views.place.number, way.number)
@@ -155,7 +155,7 @@ class Lookout:
                     self._thread, make if tunnel is Tunnel.MESH else partial(namespaces.within, namespace, make)
                 )
             except OSError as error:
-                log.debug("a tunnel cannot be looked through now", tunnel=tunnel.name, reason=str(error))
+                log.debug("failed to open a tap on a tunnel", tunnel=tunnel.name, reason=str(error))
                 continue
             if made is not None:
                 self._taps[tunnel] = made
@@ -200,7 +200,7 @@ class Lookout:
     async def _report_reachability(self) -> None:
         silent, port = self._reachability.silent, self._views.place.port
         self._isolation = tuple(findings.isolation_of(self._rounds.ways(), silent, port=port)) if silent else ()
-        # A way that loses large or offloaded packets answers small probes, but connections hang on it too.
+        # A path that loses large or offloaded packets answers small probes, but connections hang on it too.
         unreachable = frozenset((*self._reachability.unreachable, *self._rounds.faults))
         if unreachable == self._unreachable:
             return

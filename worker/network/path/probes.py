@@ -1,9 +1,9 @@
-"""The frames by which nodes find out what passes between them, and their answers (pure).
+"""Encode and decode the probe frames with which nodes test the data path, and their answers (pure).
 
-A probe is UDP over IPv4, as cards expect inside a tunnel, between the hardware addresses of two nodes' tunnels. It goes
-to the group and port that RFC 4727 keeps for experiments. No machine has joined that group, so its IP stack drops the
-probe, and only the packet socket of `taps.py` hears it. Each frame has a `virtio_net_hdr` before it
-(linux/virtio_net.h), by which a packet socket leaves a checksum to the card, as TCP and UDP sockets do.
+A probe is UDP over IPv4, as network cards expect inside a tunnel, between the hardware addresses of two nodes' tunnels.
+It goes to the group and port that RFC 4727 reserves for experiments. No host has joined that group, so its IP stack
+drops the probe, and only the packet socket of `taps.py` receives it. Each frame is preceded by a `virtio_net_hdr`
+(linux/virtio_net.h), with which a packet socket offloads a checksum to the card, as TCP and UDP sockets do.
 """
 
 import struct
@@ -87,7 +87,7 @@ def decode(received: bytes) -> Probe | None:
     mark, kind, is_answer = _BODY.unpack_from(packet, _IP.size + _DATAGRAM.size)
     if mark != _MARK or kind not in tuple(Kind) or not _SMALL_BYTES <= length <= len(packet):
         return None
-    # Between virtual machines or namespaces of one machine nobody ever computes it, and the kernel asks for none.
+    # Between virtual machines or namespaces of one host it is never computed, and the kernel requires none.
     if not received[0] & _CHECKSUM_IS_LEFT and _sum(_pseudo_header(source, len(datagram)) + datagram) != 0xFFFF:
         return None
     return Probe(Kind(kind), int.from_bytes(sender[2:]), int.from_bytes(receiver[2:]), is_answer)

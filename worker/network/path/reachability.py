@@ -40,7 +40,7 @@ class Reachability:
         self._histories: dict[Way, _History] = {}
 
     def retain(self, ways: Container[Way]) -> None:
-        """Forget all other ways."""
+        """Forget all other paths."""
         self._histories = {way: history for way, history in self._histories.items() if way in ways}
         self.unreachable &= self._histories.keys()
         self.silent &= self._histories.keys()

@@ -1,8 +1,8 @@
-"""Decide which peers are probed when, and what their silence means (pure).
+"""Schedule probe rounds for each peer, and evaluate missing answers (pure).
 
-A round over one way is a few attempts, and ends as soon as each kind of probe has been answered. Patience is counted in
-attempts, so a node that was frozen or behind with its probes accuses nobody. It outlasts the managers' patience with a
-silent node, which has left the views by then, and the time that a peer takes to be told of this node.
+A round on one path is a few attempts, and ends as soon as each kind of probe has been answered. The timeout is counted
+in attempts, so a node that was frozen or behind with its probes blames no peer. It exceeds the managers' heartbeat
+timeout, after which a dead node has left the views, plus the time that a peer needs to learn of this node.
 """
 
 import heapq
@@ -24,7 +24,7 @@ ROUND_SECONDS = 5.0
 
 ATTEMPT_SECONDS = 2.0
 ATTEMPTS_AT_ONCE = 64
-"""Of one second. Half of them are kept for second attempts: with more ways than that allows, rounds are rarer."""
+"""Per second. Half are reserved for retries: with more paths than that allows, rounds are less frequent."""
 
 _TOLD_SECONDS = 10.0
 _ANSWERS_FOR_A_VERDICT = 8
@@ -45,7 +45,7 @@ class Way(NamedTuple):
 
 
 class Target(NamedTuple):
-    """Who is at the end of a way, and the longest packet that containers may send there."""
+    """The peer at the end of a path, and the longest packet that containers may send there."""
 
     peer: Peer
     full_bytes: int
@@ -62,7 +62,7 @@ class Verdict(Enum):
 
 
 def ways_of(views: Views, own: DataPath) -> dict[Way, Target]:
-    """Return the ways that this node is to probe."""
+    """Return the paths that this node must probe."""
     ways: dict[Way, Target] = {}
     groups: list[tuple[Tunnel, Iterable[int], int]] = [(Tunnel.MESH, _partners_in_mesh(views), 0)]
     groups += [(tunnel_of(view), view.peers, view.settings.mtu) for view in views.networks.values()]
@@ -86,7 +86,7 @@ def tunnels_of(views: Views) -> frozenset[Tunnel]:
 
 
 def changes_ways(changes: Changes) -> bool:
-    """Whether ways or tunnels may be others after these changes. A node that is a peer already may join a network."""
+    """Whether these changes may affect paths or tunnels. A node that is already a peer may join a network."""
     if changes.peers or changes.mesh_peers or changes.place or any(None in turn for turn in changes.shares):
         return True
     return any(None in each.settings or any(None in turn for turn in each.endpoints) for each in changes.networks)
@@ -121,12 +121,12 @@ class Rounds:
         self._schedule: list[tuple[float, int, Way]] = []
         self._tickets = count(1)
         self.faults: dict[Way, Verdict] = {}
-        """The last verdict of each way that is not open."""
+        """The last verdict of each path that is not open."""
         self.reached_in_mesh: set[int] = set()
-        """The peers whose last verdict in the mesh's tunnel was that it is open, also if nobody probes them now."""
+        """The peers whose last verdict in the mesh's tunnel was OPEN, even if they are no longer probed."""
 
     def want(self, ways: Mapping[Way, Target], now: float) -> None:
-        """Look after these ways from now on. What was known of one that leads elsewhere now is forgotten."""
+        """Probe these paths from now on. The state of one whose target has changed is reset."""
         for way in [way for way, known in self._rounds.items() if ways.get(way) != known.target]:
             del self._rounds[way]
             self.faults.pop(way, None)
@@ -144,15 +144,15 @@ class Rounds:
         return way in self._rounds
 
     def verdict_of(self, way: Way) -> Verdict | None:
-        """Return None while the way's first round goes on."""
+        """Return None during the path's first round."""
         return self._rounds[way].verdict
 
     def begin_anew(self, way: Way, now: float) -> None:
-        """Forget what is known of a way."""
+        """Reset the state of a path."""
         self._begin(way, self._rounds[way].target, None, at=now)
 
     def attempts(self, now: float) -> Iterator[tuple[Way, list[Kind]]]:
-        """Yield what is to be sent now, and judge the rounds whose patience is over."""
+        """Yield what must be sent now, and conclude the rounds that have used up their attempts."""
         left = ATTEMPTS_AT_ONCE
         while left and self._schedule and self._schedule[0][0] <= now:
             _, ticket, way = heapq.heappop(self._schedule)
@@ -168,7 +168,7 @@ class Rounds:
             yield way, sorted(known.missing | {Kind.SMALL})
 
     def heard(self, way: Way) -> None:
-        """The peer's own probe has come. That counts once an attempt has failed: the way may have closed since."""
+        """Record the peer's own probe. It counts only after a failed attempt, since the path may have closed since."""
         if way in self._rounds and self._rounds[way].attempts > 1:
             self._rounds[way].is_heard = True
 

@@ -1,7 +1,7 @@
-"""One door to a tunnel as a device: frames in and out by a packet socket, and the switch of its checksum offload.
+"""A packet socket on a tunnel device: send and receive probe frames, and toggle its checksum offload.
 
-A packet socket hears frames before any rule does and has no port, so probes need nothing let through. A filter in the
-kernel keeps all other frames from it. Formats: packet(7), linux/filter.h.
+A packet socket receives frames before any rule and has no port, so probes need no firewall exception. A socket filter
+drops all other frames. Formats: packet(7), linux/filter.h.
 """
 
 import socket
@@ -60,7 +60,7 @@ class Tap:
             self._socket.bind((link.name, _ALL_PROTOCOLS))
             self._socket.setblocking(False)
             self.offloads = bool(ethtool.ask(self._socket, self.name, ethtool.GET_CHECKSUM_OFFLOAD))
-            """Whether the device left checksums to the card when it was last asked or told."""
+            """Whether checksum offload was on when it was last read or set."""
             unless_made.pop_all()
 
     def fileno(self) -> int:

@@ -1,8 +1,7 @@
-"""The device that encrypts between nodes: one WireGuard peer for each node, which may use its stand-in and no more.
+"""The WireGuard device between nodes: one peer for each node, whose only allowed IP is its tunnel address.
 
-The device is made from the machine's namespace, where its UDP socket stays, and lives in the overlay namespace. What
-goes into it is the overlay's business. Methods block for a moment: call them from one thread, in the machine's
-namespace.
+The device is created from the host's namespace, where its UDP socket stays, and lives in the overlay namespace. The
+overlay decides what goes into it. Methods block briefly: call them from one thread, in the host's namespace.
 """
 
 import errno
@@ -147,7 +146,7 @@ def _make(door: Door, namespace: Path) -> Link:
 
 
 def _give_address(door: Door, link: Link, address: str) -> None:
-    """Have the device have this address of IPv4 alone, and the route to all stand-ins."""
+    """Make this the device's only IPv4 address, and add the route to all tunnel addresses."""
     present = [each for each in door.addresses() if each.link == link.ifindex and ":" not in each.address]
     requests = [rtnetlink.del_address(*each) for each in present if each.address != address]
     if len(requests) == len(present):

@@ -1,4 +1,4 @@
-"""What is said to a WireGuard device by generic netlink, and what it tells (pure).
+"""Encode and decode WireGuard's generic netlink messages (pure).
 
 Formats: linux/genetlink.h, linux/wireguard.h.
 """
@@ -73,7 +73,7 @@ def set_device(name: str, *, private_key: bytes, port: int) -> bytes:
 
 
 def set_partners(name: str, *, put: Sequence[Partner], gone: Sequence[bytes]) -> Iterator[bytes]:
-    """Yield the messages that add or change some partners and remove others by key. Sessions with the rest go on."""
+    """Yield the messages that add or change some peers and remove others by key. Sessions with the rest continue."""
     entries = [nested(0, attribute(_PEER_KEY, key), wire.number(_PEER_FLAGS, _REMOVE)) for key in gone]
     entries += map(_partner, put)
     for start in range(0, len(entries), _PEERS_AT_ONCE):
@@ -81,7 +81,7 @@ def set_partners(name: str, *, put: Sequence[Partner], gone: Sequence[bytes]) ->
 
 
 def decode_device(bodies: Iterable[bytes]) -> Device:
-    """Return what the messages of a dump say together: a partner may be continued in the next one."""
+    """Merge the messages of a dump: a peer may be continued in the next one."""
     own: dict[int, bytes] = {}
     partners: dict[bytes, Partner] = {}
     for body in bodies:

@@ -1,7 +1,8 @@
-"""The rtnetlink requests that this node's links, addresses and routes take, encoded by hand and sent many at a time.
+"""A minimal rtnetlink client for links, addresses and routes: hand-encoded requests, sent in batches.
 
-A library that encodes anything takes far longer over a message than the kernel takes to obey it, and every container
-costs several. Encoding is pure; `Door` is the socket. What there is to be, others decide. Formats: rtnetlink(7).
+A general-purpose library takes far longer to encode a message than the kernel takes to execute it, and every container
+needs several. Encoding is pure; `RtnetlinkSocket` is the socket. Callers decide the desired state. Formats:
+rtnetlink(7).
 """
 
 from pyswarm.worker.network.rtnetlink.addresses import Address, del_address, new_address

@@ -1,4 +1,4 @@
-"""The socket by which requests reach the kernel, and by which what is there is read back."""
+"""The rtnetlink socket: send batches of requests to the kernel, and read back links, addresses and routes."""
 
 import errno
 import os
@@ -42,7 +42,7 @@ _WORDS_AT = 4 + netlink.HEADER.size
 
 _ANSWER_BYTES = 64 * 1024
 _AT_ONCE = 128
-"""Requests in one datagram. Each may be refused, and a socket's usual buffer holds about 200 answers."""
+"""Requests in one datagram. Each may fail, and a socket's default buffer holds about 200 responses."""
 
 _LOOK_AGAIN_SECONDS = 0.001
 _FAMILIES = (socket.AF_INET, socket.AF_INET6)
@@ -57,12 +57,12 @@ class Door:
             self._socket.setsockopt(_NETLINK_LEVEL, option, 1)
         self._socket.bind((0, 0))
         self.port: int = self._socket.getsockname()[0]
-        """By which the kernel names this door as the cause of a change."""
+        """The netlink port by which the kernel identifies this socket as the cause of a change."""
 
     def ask(self, requests: Sequence[Request], *, accept: Sequence[int] = ()) -> None:
-        """Have the kernel obey any number of requests, in order, also those after one that it refuses.
+        """Execute any number of requests in order, including those after one that fails.
 
-        Raises OSError with the first refusal but those to `accept`.
+        Raises OSError for the first error that is not in `accept`.
         """
         refusals = [
             refusal
@@ -91,10 +91,10 @@ class Door:
         return _existing(self.state(name), name)
 
     def carries(self, name: str) -> bool:
-        """Whether a link passes packets on.
+        """Whether a link passes packets.
 
-        For a while after its two ends were put up it drops them: the kernel looks after that when it comes to it. Since
-        Linux 6.8 it does so at the latest when it is asked. Raises OSError when there is no such link.
+        It drops them for a while after both ends were set up, because the kernel updates the link state asynchronously.
+        Since Linux 6.8 a query forces that update. Raises OSError if there is no such link.
         """
         return self.existing_state(name).carries
 
@@ -107,7 +107,7 @@ class Door:
         return True
 
     def merge_no_packets(self, name: str) -> None:
-        """Have a link hand on each packet that it receives as it is (`ethtool -K NAME gro off`). Raises OSError."""
+        """Disable generic receive offload on a link (`ethtool -K NAME gro off`). Raises OSError."""
         ethtool.ask(self._socket, name, ethtool.SET_RECEIVE_OFFLOAD, 0)
 
     def links(self) -> list[Link]:

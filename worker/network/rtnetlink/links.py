@@ -1,4 +1,4 @@
-"""Requests about links, and what the kernel tells of one (pure). Formats: linux/if_link.h, linux/veth.h, linux/ip.h."""
+"""Encode link requests and decode link messages (pure). Formats: linux/if_link.h, linux/veth.h, linux/ip.h."""
 
 import socket
 import struct
@@ -140,7 +140,7 @@ def release_port(name: str) -> Request:
 
 
 def port_sends_back(name: str) -> Request:
-    """Have a bridge send packets out by the very port they came in at, if they are for whoever is there."""
+    """Enable hairpin mode: the bridge may send packets back out of the port on which they arrived."""
     return _port(name, attribute(_PORT_SENDS_BACK, b"\1"))
 
 

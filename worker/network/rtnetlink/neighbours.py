@@ -17,7 +17,7 @@ _HEAD = struct.Struct("=BxxxiHBB")
 
 
 class Neighbour(NamedTuple):
-    """Who has `address` on a link, for good: the kernel never asks, and its limit of neighbours does not count it."""
+    """A permanent neighbour entry: the kernel never resolves it, and it does not count towards the neighbour limit."""
 
     link: int
     address: str

@@ -1,8 +1,8 @@
-"""Links that are out of use, and wait for their removal.
+"""Deferred deletion of links that are no longer used.
 
-To remove a link takes the kernel some 30 ms, nearly all of it waiting, and to remove many at once no longer. So a
-container's link is only put down, which ends its routes and neighbours, and gives up its name. Most then go with their
-container's namespace, which nobody waits for; `sweep` removes the rest.
+Deleting a link takes the kernel about 30 ms, nearly all of it waiting, and deleting many at once takes no longer. So a
+container's link is only set down, which drops its routes and neighbours, and renamed. Most then disappear with their
+container's namespace, which no caller waits for; `sweep` deletes the rest.
 """
 
 from pyswarm.worker.network.rtnetlink import links
@@ -10,7 +10,7 @@ from pyswarm.worker.network.rtnetlink.door import GONE, Door
 
 
 class Retired:
-    """Those in the namespace of `door`, also a predecessor's. The door stays the caller's."""
+    """The retired links in the namespace of `rtnl`, including a predecessor's. The caller owns the socket."""
 
     def __init__(self, door: Door) -> None:
         self._door = door

@@ -30,7 +30,8 @@ _HEAD = struct.Struct("=BBBBBBBBI")
 class Route(NamedTuple):
     """`destination` is the first address of a subnet: "0.0.0.0" or "::" with length 0 for all.
 
-    `is_on_link`: the gateway counts as a neighbour on `link`, whatever its address. `mtu` and `metric` 0 are the usual.
+    `is_on_link`: the gateway counts as a neighbour on `link`, whatever its address. `mtu` and `metric` 0 mean the
+    default.
     """
 
     destination: str
@@ -122,7 +123,7 @@ def get_rules(family: int) -> Request:
 
 
 def decode_rule(body: bytes) -> Rule:
-    """Of what else a rule may ask of packets, nothing is told."""
+    """Decode a rule; its other selectors are ignored."""
     found = attributes(body[_HEAD.size :])
     numbers = (wire.read_number(found.get(kind)) for kind in (_RULE_PRIORITY, _RULE_TABLE, _RULE_MARK, _RULE_MASK))
     priority, table, mark, mask = numbers

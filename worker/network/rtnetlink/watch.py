@@ -20,22 +20,22 @@ _MESSAGES_MAX = 10_000
 """For one call: a container that keeps changing its namespace must not keep the reader busy."""
 
 _SETTINGS_ARE_GONE = 81
-"""`RTM_DELNETCONF`, which comes with the word that a link is gone, and does not name it."""
+"""`RTM_DELNETCONF`, which accompanies the deletion of a link and does not name it."""
 
 _READ_BYTES = 64
 """Of each message: a link's name comes first."""
 
 
 class Watch:
-    """A netlink socket in the network namespace of the thread that made it, at which the kernel tells of changes."""
+    """A netlink socket that receives change notifications for the namespace of the thread that created it."""
 
     def __init__(self, groups: Iterable[int] = _GROUPS) -> None:
         self._socket = _subscribe(groups)
 
     def causes(self) -> set[int]:
-        """Return the ports of the doors that have changed something since the last call; 0 where that is not told.
+        """Return the netlink ports that changed something since the last call; 0 where the sender is unknown.
 
-        What becomes of retired links is no change.
+        Changes to retired links are ignored.
         """
         found: set[int] = set()
         while True:
