@@ -1,4 +1,4 @@
-"""Ask AWS, before anything is made, for what would fail the stack a quarter of an hour later."""
+"""Preflight checks: find, before anything is created, what would fail the stack a quarter of an hour later."""
 
 import re
 from collections import Counter
@@ -18,13 +18,13 @@ _ARCHITECTURES = {"amd64": "x86_64", "arm64": "arm64"}
 _MEMORY_MIB_MIN = 1024
 _VPC_QUOTA = "L-F678F1CE"
 _VCPU_QUOTAS = {False: "L-1216C47A", True: "L-34B43A08"}
-"""Of the standard families, by whether it is for spot."""
+"""Quota codes of the standard instance families, keyed by whether they are for spot instances."""
 _STANDARD = re.compile(r"(?:[acdhimrtz]|im|is)[0-9]")
 _SECONDS = 10.0
 
 
 def zones_for(api: Api, sizes: Sequence[str], *, among: Sequence[str] = ()) -> list[str]:
-    """Return up to three zones that have all sizes. `among` are those of a stack that is there."""
+    """Return up to three zones that offer all sizes. `among` restricts them to those of an existing stack."""
     # Local and Wavelength zones need an opt-in, and have no gp3 or no internet gateway.
     usual = [{"Name": "opt-in-status", "Values": ["opt-in-not-required"]}, {"Name": "state", "Values": ["available"]}]
     zones = set(among) or {
@@ -80,7 +80,7 @@ def must_have_image(api: Api, parameter: str) -> None:
 def quota_warnings(
     api: Api, shape: Shape, processors: Mapping[str, int], *, managers: int, workers: int, is_new: bool
 ) -> list[str]:
-    """Raise for a quota that these further machines exceed. One that cannot be read is a warning."""
+    """Raise if these additional machines exceed a quota. A quota that cannot be read gives a warning."""
     needed: Counter[bool] = Counter()
     # A group whose first size is refused tries the others.
     smallest = min(shape.worker_sizes, key=processors.__getitem__)
@@ -113,7 +113,7 @@ def _must_have_room(api: Api, service: str, code: str, *, what: str, used: int, 
     try:
         told = api.call("service-quotas", "get_service_quota", ServiceCode=service, QuotaCode=code)
     except Refused as error:
-        if error.kind != "NoSuchResourceException":  # the account has no value of its own
+        if error.kind != "NoSuchResourceException":  # the account uses the default quota
             raise
         told = api.call("service-quotas", "get_aws_default_service_quota", ServiceCode=service, QuotaCode=code)
     if used + needed > (quota := told["Quota"]["Value"]):
@@ -125,7 +125,7 @@ def _must_have_room(api: Api, service: str, code: str, *, what: str, used: int, 
 
 
 def package_warnings(api: Api, url: str) -> list[str]:
-    """Raise for a package that is not there. What only this machine cannot reach is a warning."""
+    """Raise if the package does not exist. If it is merely unreachable from this machine, return a warning."""
     remedy = "Check --package, or give the file."
     if url.startswith("s3://"):
         bucket, _, key = url.removeprefix("s3://").partition("/")
@@ -140,7 +140,7 @@ def package_warnings(api: Api, url: str) -> list[str]:
             raise DeployError(f"the bucket {bucket} is in {region}, and machines ask {api.region}", remedy=remedy)
         return []
     try:
-        # Not HEAD: a signed URL holds for one method.
+        # Not HEAD: a signed URL is valid for one method only.
         with urlopen(Request(url, headers={"Range": "bytes=0-0"}), timeout=_SECONDS):
             return []
     except (OSError, HTTPException, ValueError) as error:
@@ -152,7 +152,7 @@ def package_warnings(api: Api, url: str) -> list[str]:
 
 
 def own_address(api: Api) -> IPv4Address | None:
-    """Return this machine's address as AWS sees it, or None. With an endpoint of one's own, AWS is not asked."""
+    """Return this machine's address as AWS sees it, or None. With a custom endpoint, AWS is not contacted."""
     is_aws = api.endpoint("ec2").endswith(".amazonaws.com")
     url = "https://checkip.amazonaws.com/" if is_aws else f"{api.endpoint('ec2')}/checkip"
     try:

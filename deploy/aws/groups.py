@@ -18,7 +18,7 @@ _STATES = {"pending": MachineState.STARTING, "running": MachineState.RUNNING, "s
 
 
 def machine_of(instance: Mapping[str, Any], *, lifecycle: str) -> Machine:
-    """Pure. `lifecycle` is the group's word: for EC2 a machine that the hook holds is running."""
+    """Pure. `lifecycle` is the Auto Scaling state: to EC2, an instance held by the lifecycle hook is still running."""
     state = _STATES.get(instance["State"]["Name"], MachineState.STOPPED)
     return Machine(
         id=instance["InstanceId"],
@@ -53,7 +53,9 @@ class Groups:
         return sorted(machines, key=lambda each: each.role is Role.WORKER)
 
     def staying(self) -> dict[Role, int]:
-        """A group that swaps a machine for a better one has one more than it wants, for a while."""
+        """Count active instances by role, up to the desired capacity: a group has one extra while it replaces an
+        instance.
+        """
         counts = dict.fromkeys(Role, 0)
         for role, group in self._groups().items():
             there = sum(_stays(each["LifecycleState"]) for each in group["Instances"])
@@ -61,7 +63,7 @@ class Groups:
         return counts
 
     def ask_for(self, counts: Mapping[Role, int]) -> None:
-        """CloudFormation changes a group only when the stack's own number changes."""
+        """Set the capacities directly: CloudFormation updates a group only when the stack's parameter changes."""
         for role, group in self._groups().items():
             if group["DesiredCapacity"] != counts[role]:
                 name = self._name(role)
@@ -70,7 +72,7 @@ class Groups:
                 )
 
     def terminate(self, machines: Sequence[Machine], *, down_to: Mapping[Role, int]) -> None:
-        """A machine that goes from a group at its wished size is replaced."""
+        """Terminate machines. One that is removed from a group already at its target size is replaced."""
         desired = {role: group["DesiredCapacity"] for role, group in self._groups().items()}
         lifecycles = self._lifecycles()
         for machine in machines:
@@ -85,7 +87,7 @@ class Groups:
                 desired[machine.role] -= is_one_fewer
 
     def failures(self, *, since: datetime) -> list[str]:
-        """Return why machines could not be started: quota, capacity. The stack tells only that time is over."""
+        """Return why instances failed to launch, such as quota or capacity. The stack itself only reports a timeout."""
         found = []
         for role in self._groups():
             try:

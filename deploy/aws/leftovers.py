@@ -1,4 +1,6 @@
-"""What is left of a stack, asked of each service itself: AWS's search by tags lists deleted things for hours."""
+"""Find resources left over from a stack. Each service is queried directly: AWS's tag search lists deleted ones for
+hours.
+"""
 
 from pyswarm.deploy.aws.api import Api
 from pyswarm.deploy.aws.groups import NOT_TERMINATED, instances
@@ -24,7 +26,7 @@ def tagged(api: Api, stack: str) -> list[str]:
 
 
 def delete_parameters(api: Api, stack: str) -> None:
-    """The stack's function has done that, unless somebody has deleted the stack without it."""
+    """Delete the stack's SSM parameters. Its cleanup function normally has, unless the stack was deleted without it."""
     names = _parameters(api, stack)
     for start in range(0, len(names), _NAMES_AT_ONCE):
         api.call("ssm", "delete_parameters", Names=names[start : start + _NAMES_AT_ONCE])

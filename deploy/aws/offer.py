@@ -1,4 +1,4 @@
-"""What `pyswarm deploy` knows of AWS before boto3 is imported: the options."""
+"""Command-line options of the AWS provider, available without importing boto3."""
 
 from pyswarm.deploy.aws.shape import SYSTEMS
 from pyswarm.deploy.machines.cloud_options import CLOUD_OPTIONS

@@ -1,4 +1,4 @@
-"""What a cluster costs, from AWS's price list and its spot prices of this moment. What they do not tell is unknown."""
+"""Estimate a cluster's cost from AWS's price list and current spot prices. Missing prices are reported as unknown."""
 
 import json
 from collections.abc import Callable, Iterable, Mapping
@@ -26,7 +26,7 @@ def price_of(api: Api, shape: Shape, wish: Wish) -> Price:
             return None
 
     def listed(service: str, unit: str, usage: str, attributes: Mapping[str, str]) -> float | None:
-        # One who may not read the list, or cannot reach it, is not made to wait for each item.
+        # After one failure to read the price list, skip the remaining items instead of waiting for each.
         return None if failures else known(lambda: rate_in(_products(api, service, attributes), unit=unit, usage=usage))
 
     def on_demand(size: str) -> float | None:

@@ -1,6 +1,6 @@
-"""The port of `deploy/machines` on AWS: one stack of cluster.yaml, and a bucket beside it.
+"""AWS implementation of the `deploy/machines` provider: one CloudFormation stack from cluster.yaml, and an S3 bucket.
 
-A file in the deployment's folder names the account. Without it no stack is ours, whatever its name.
+A file in the deployment's folder records the account. Without it no stack is considered ours, whatever its name.
 """
 
 from collections.abc import Mapping, Sequence
@@ -87,7 +87,7 @@ class AwsProvider:
         if state is not None and self._is_beyond_repair(state):
             self._stack.delete(state)
             state = None
-        # A group that is told a smaller number chooses by itself who goes.
+        # If its capacity is lowered, a group chooses by itself which instances to terminate.
         there = self._groups.staying()
         counts = {role: max(count, there[role]) for role, count in _counts(wish).items()}
         wish = replace(wish, managers=counts[Role.MANAGER], workers=counts[Role.WORKER])
@@ -142,7 +142,9 @@ class AwsProvider:
         self._groups.ask_for(_counts(wish))
 
     def _settled(self) -> State | None:
-        """Wait for what an interrupted command has begun. A making that fails meanwhile is told, not made again."""
+        """Wait for an operation started by an interrupted command. A creation that fails meanwhile is reported, not
+        retried.
+        """
         state = self._state()
         if state is not None and state.status == "CREATE_IN_PROGRESS":
             self._must_end_well(state.id)
@@ -154,7 +156,9 @@ class AwsProvider:
         return state
 
     def _is_beyond_repair(self, state: State) -> bool:
-        """Whether it is half deleted, or its managers never all came up: its board may name dead ones for ever."""
+        """Return whether the stack is half deleted, or its managers never all started: its board may list dead ones
+        forever.
+        """
         if state.status in ("ROLLBACK_COMPLETE", "ROLLBACK_FAILED", "DELETE_FAILED", "DELETE_IN_PROGRESS"):
             return True
         return state.status == "CREATE_FAILED" and not self._stack.has_made(state, "ManagerGroup")
@@ -174,7 +178,9 @@ class AwsProvider:
         )
 
     def _last_words(self, ending: Ending) -> list[str]:
-        """A signal has no reason. Return the console of a machine that has failed, else of one that was not heard."""
+        """Return the console output of a machine that failed, or else of one that never signalled. Signals carry no
+        reason.
+        """
         waited = [each for each in ending.troubles if "signal" in each]
         roles = [role for role in Role if any(each.startswith(f"{role.title()}Group") for each in waited)]
         suspects = [each for each in self._groups.machines() if each.role in roles and not ending.signals.get(each.id)]
@@ -211,7 +217,7 @@ class AwsProvider:
         return state
 
     def _is_ours(self) -> bool:
-        """Raises in another account: there `down` would find nothing, and forget machines that are still paid for."""
+        """Raises in another account, where `down` would find nothing and forget machines that are still billed."""
         if not self._mark.exists():
             return False
         if (account := self._mark.read_text().strip() or self._account) != self._account:

@@ -1,4 +1,6 @@
-"""From the options and the wish to the template's parameters, and what is refused without asking AWS (pure)."""
+"""Convert the options and the desired state to the template's parameters, with the validation that needs no AWS call.
+Pure.
+"""
 
 import re
 from collections.abc import Mapping, Sequence
@@ -13,14 +15,14 @@ ROLE_TAG = "pyswarm:role"
 MANAGER_ROOT_GIB = 10
 """As in cluster.yaml."""
 LASTING = ("SshPublicKey", "Image", "RootDevice", "Network", "Zone1", "Zone2", "Zone3")
-"""The parameters that stay as they were at first: another value would replace what machines stand on."""
+"""Parameters that keep their initial value: changing one would replace the machines' infrastructure."""
 
 
 @dataclass(frozen=True)
 class System:
     python: str
     image: str
-    """The public parameter that names the newest image; `{}` is Debian's word for the processor."""
+    """The public SSM parameter that names the newest image; `{}` is Debian's name for the architecture."""
     root_device: str
     user: str
 
@@ -41,7 +43,7 @@ _BUILT_FOR = re.compile(r"-py(3\.[0-9]{1,3})[-_]([a-z0-9_]{1,20})\.(?:deb|tar\.g
 _SIZE = re.compile(r"[a-z0-9-]{1,30}\.[a-z0-9-]{1,30}")
 _NETWORK = re.compile(r"(10\.(?:[1-9]?[0-9]|1[01][0-9]|12[0-7]))\.0\.0/16")
 _URL = re.compile(r"https?://[A-Za-z0-9._~:/?#@!&()*+,;=%-]+|s3://[a-z0-9.-]+/[A-Za-z0-9._~/+=-]+")
-"""The template's AllowedPattern: the URL stands in JSON and in a policy as it is."""
+"""The template's AllowedPattern: the URL is inserted unescaped into JSON and into a policy."""
 
 
 @dataclass(frozen=True)
@@ -133,7 +135,7 @@ def port_text(ports: Ports) -> str:
 
 
 def parameters_of(shape: Shape, wish: Wish, *, package_url: str) -> dict[str, str]:
-    """Return those that may change in a stack's life."""
+    """Return the parameters that may change during a stack's lifetime."""
     access = shape.access
     return {
         "Package": package_url,
@@ -151,7 +153,7 @@ def parameters_of(shape: Shape, wish: Wish, *, package_url: str) -> dict[str, st
 
 
 def lasting_parameters_of(shape: Shape, *, zones: Sequence[str], public_key: str) -> dict[str, str]:
-    """Return the `LASTING` ones. With fewer than three zones some have two subnets."""
+    """Return the `IMMUTABLE_PARAMETERS`. With fewer than three zones, some zones get two subnets."""
     if not public_key.startswith(("ssh-ed25519 ", "ssh-rsa ")):
         raise DeployError(
             f"EC2 takes no key of the type {public_key.partition(' ')[0]}", remedy="Make one: `ssh-keygen -t ed25519`."
@@ -181,7 +183,7 @@ def in_their_old_places(wanted: Mapping[str, str], there: Mapping[str, str]) -> 
 
 
 def user_of(image: str) -> str:
-    """Return who logs in to machines of the image that this parameter names."""
+    """Return the login user of the image that this parameter names."""
     return next((each.user for each in SYSTEMS.values() if image.startswith(each.image.partition("{")[0])), "admin")
 
 

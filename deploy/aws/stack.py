@@ -1,4 +1,4 @@
-"""The deployment's stack: look at it, begin an operation, and tell its events until it ends."""
+"""The deployment's CloudFormation stack: read its state, start an operation, and report its events until it ends."""
 
 import re
 import time
@@ -13,7 +13,7 @@ from pyswarm.deploy.machines.port import DeployError, Say
 
 LOOK_SECONDS = 5.0
 PATIENCE_SECONDS = 3600.0
-"""More than the template gives its machines, with a rollback after it."""
+"""Longer than the template's timeout for its machines plus a rollback."""
 
 _BEGINNINGS = ("CREATE_IN_PROGRESS", "UPDATE_IN_PROGRESS", "DELETE_IN_PROGRESS")
 _SIGNAL = re.compile(r"Received (SUCCESS|FAILURE) signal with UniqueId (i-[0-9a-f]{1,40})")
@@ -27,7 +27,7 @@ class State:
 
     @property
     def is_busy(self) -> bool:
-        # A stack under review waits for a person.
+        # A stack under review waits for a user's approval.
         return self.status.endswith("_IN_PROGRESS") and self.status != "REVIEW_IN_PROGRESS"
 
 
@@ -36,7 +36,7 @@ class Ending:
     state: State
     troubles: tuple[str, ...]
     signals: Mapping[str, bool]
-    """Whether it has succeeded, for each machine that was heard."""
+    """For each machine that sent a signal, whether it succeeded."""
 
 
 @dataclass(frozen=True)
@@ -62,12 +62,12 @@ class Stack:
         )
 
     def create(self, template_url: str, parameters: Mapping[str, str]) -> str:
-        """Return the stack's id. Without a rollback, the machine that has failed is still there to be asked why."""
+        """Return the stack's id. Rollback is disabled, so that a failed machine remains for diagnosis."""
         members = self._members(template_url, parameters)
         return str(self.api.call("cloudformation", "create_stack", **members, DisableRollback=True)["StackId"])
 
     def update(self, state: State, template_url: str, parameters: Mapping[str, str]) -> bool:
-        """Return whether there is anything to do. A stack that has failed is taken up only without a rollback."""
+        """Return whether there is anything to update. A failed stack can only be resumed with rollback disabled."""
         members = self._members(template_url, parameters)
         try:
             self.api.call("cloudformation", "update_stack", **members, DisableRollback=state.status.endswith("_FAILED"))
@@ -90,7 +90,7 @@ class Stack:
             )
 
     def follow(self, stack_id: str, also: Callable[[datetime], Sequence[str]] = lambda _: ()) -> Ending:
-        """Tell the events of the latest operation. `also` returns troubles since its beginning that are no events."""
+        """Report the events of the latest operation. `also` returns other problems that occurred since its start."""
         ends_at = time.monotonic() + PATIENCE_SECONDS
         told: set[str] = set()
         troubles: dict[str, None] = {}
@@ -128,7 +128,7 @@ class Stack:
             self.say(line)
 
     def _news(self, stack_id: str, told: set[str]) -> list[Any]:
-        """Return the oldest first. AWS lists the newest first, back to the stack's making."""
+        """Return unreported events, oldest first. AWS lists the newest first, back to the stack's creation."""
         news = []
         for event in self.api.listed("cloudformation", "describe_stack_events", "StackEvents", StackName=stack_id):
             if event["EventId"] in told:
@@ -149,10 +149,10 @@ class Stack:
             "StackName": self.name,
             "TemplateURL": template_url,
             "Parameters": [{"ParameterKey": key, "ParameterValue": value} for key, value in parameters.items()],
-            # boto3 sends a call again when its answer is lost. By this AWS knows it for the same.
+            # boto3 resends a call whose response is lost. This token makes the call idempotent.
             "ClientRequestToken": f"pyswarm-{uuid.uuid4()}",
             "Capabilities": ["CAPABILITY_IAM"],
-            # It is handed on to the resources, so it has another key than the one that they have from the template.
+            # Stack tags propagate to the resources, so this key differs from the one that the template gives them.
             "Tags": [{"Key": "pyswarm:stack", "Value": self.name}],
         }
 

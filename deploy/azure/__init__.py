@@ -1,9 +1,9 @@
-"""A cluster on Azure, in one resource group.
+"""Azure provider: a cluster in one resource group.
 
-    cluster.json    the template, which works from the portal as well; `refresh.py` puts the #cloud-config into it
-    offer.py        the options of `pyswarm deploy up azure`
-    provider/       what `pyswarm deploy` does, on the administrator's machine
-    node.py         what a machine asks of Azure, with aiohttp alone
+   cluster.json    the template, also usable from the portal; `refresh.py` embeds the #cloud-config in it
+   offer.py        the options of `pyswarm deploy up azure`
+   provider/       what `pyswarm deploy` does, on the administrator's machine
+   node.py         Azure calls made by the machines themselves, using only aiohttp
 
-Not here: what is the same in every cloud (`deploy/machines`, `deploy/boot`, `deploy/cloud_init`).
+Logic that is the same on every cloud is in `deploy/machines`, `deploy/boot` and `deploy/cloud_init`.
 """

@@ -1,6 +1,7 @@
-"""What a machine asks of Azure: who it is, the board in blobs, the tokens in key vaults, and scheduled events.
+"""Azure implementation of the `deploy/boot` cloud interface: identity, the board in blobs, tokens in key vaults, and
+scheduled events.
 
-It answers `deploy/boot/port.py`, as the machine's managed identity. Each call is one attempt; `deploy/boot` repeats.
+Calls are made as the machine's managed identity. Each call is a single attempt; `deploy/boot` retries.
 """
 
 import email.utils
@@ -25,7 +26,7 @@ _REASONS: Final = {"Preempt": "spot eviction", "Terminate": "scale-in"}
 
 _SECONDS: Final = 15.0
 _FIRST_EVENTS_SECONDS: Final = 150.0
-"""The first question turns scheduled events on, which takes Azure up to two minutes."""
+"""The first request enables scheduled events, which takes Azure up to two minutes."""
 
 _T = TypeVar("_T")
 
@@ -84,7 +85,7 @@ class _Answer:
     what: str
     status: int
     code: str
-    """Azure's word for the error. Its message may quote the request, and is never shown."""
+    """Azure's error code. Its message may quote the request, and is never shown."""
     body: bytes
 
     def checked(self) -> bytes:
@@ -100,7 +101,7 @@ class _Answer:
 
     def read(self, kind: type[_T]) -> _T:
         try:
-            # Not strictly: the metadata service writes numbers as texts.
+            # Not strict: the metadata service writes numbers as strings.
             return msgspec.json.decode(self.checked(), type=kind, strict=False)
         except (msgspec.DecodeError, UnicodeDecodeError) as error:
             raise Unavailable(f"cannot {self.what}: Azure's answer is not as documented: {error}") from error
@@ -162,7 +163,7 @@ class AzureCloud:
         name = self._name or (await self.identity()).id
         found = (await self._metadata("read scheduled events", _EVENTS, seconds=self._events_seconds)).read(_Events)
         self._events_seconds = _SECONDS
-        # A machine is told the events of its whole scale set.
+        # A machine receives the events of its whole scale set.
         notices = [
             Notice(_REASONS[event.event_type], _seconds_until(event.not_before, self._clock.now()), event.event_id)
             for event in found.events
@@ -175,10 +176,10 @@ class AzureCloud:
         (await self._metadata("approve the scheduled event", _EVENTS, body)).checked()
 
     async def signal(self, *, succeeded: bool, reason: str) -> None:
-        """Nothing is sent: the template's extension waits on the machine, and tells the deployment."""
+        """Send nothing: the template's extension waits on the machine and reports to the deployment."""
 
     async def _blob(self, key: str, text: str | None, headers: Mapping[str, str]) -> _Answer:
-        # Roles are given by container, and workers may read this one key.
+        # Roles are assigned per container, and workers may only read this one key.
         url = f"{self._told['blobs']}{'addresses' if key == 'managers' else 'election'}/{key}"
         date = email.utils.formatdate(self._clock.now(), usegmt=True)
         headers = {**headers, "x-ms-version": "2023-11-03", "x-ms-date": date}

@@ -1,4 +1,4 @@
-"""Put today's #cloud-config into the template: `python -m pyswarm.deploy.azure.refresh`. Nothing else in it changes."""
+"""Embed the current #cloud-config in the template: `python -m pyswarm.deploy.azure.refresh`. Nothing else changes."""
 
 import json
 from pathlib import Path

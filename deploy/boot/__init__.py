@@ -1,5 +1,5 @@
-"""What a machine in a cloud does by itself, at every boot and for as long as it runs: the same in every cloud.
+"""Boot service of cloud machines, the same on every cloud. It runs from every boot for as long as the machine does.
 
-It founds the cluster or joins it, keeps tokens and addresses where the next machine finds them, and leaves on notice.
-Not here: installing pyswarm (`deploy/cloud_init`), and the clouds' own protocols (`port.py` says what they answer).
+It founds or joins the cluster, publishes tokens and addresses for the next machine, and leaves on a termination notice.
+Installing pyswarm is in `deploy/cloud_init`; the interface that each cloud implements is in `interface.py`.
 """

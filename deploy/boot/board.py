@@ -1,11 +1,11 @@
-"""What machines write on the board, and under which keys (pure).
+"""Records and keys of the board, the cloud key-value store through which machines coordinate. Pure.
 
-    claim-N      made once: who may found the cluster in term N, and since when
-    outcome-N    made once: by the claimant, that it has; or by another manager, that its time is over
-    managers     where to join. It is first written after an outcome has said `is_founded`
-    newcomer     a manager waits for a dead one to be removed
+   claim-N      created once: which machine may found the cluster in term N, and since when
+   outcome-N    created once: by the claimant on success, or by another manager when the claim has expired
+   managers     where to join; first written after an outcome with `is_founded`
+   newcomer     a manager that waits for a dead one to be removed
 
-Members that a later version adds are passed over.
+Fields added by later versions are ignored.
 """
 
 from typing import Final, TypeVar
@@ -31,7 +31,9 @@ class Outcome(Struct, frozen=True):
 
 
 class Roster(Struct, frozen=True):
-    """`digest` is that of the cluster's tokens: a secret with another one is of a claimant whose time was over."""
+    """`digest` identifies the cluster's tokens. A secret with another digest was written by a claimant whose claim
+    expired.
+    """
 
     digest: str
     addresses: tuple[str, ...]
@@ -57,7 +59,7 @@ def text_of(record: Struct) -> str:
 
 
 def record_of(key: str, text: str | None, kind: type[_Record]) -> _Record | None:
-    """Raises FailedPrecondition: to take a damaged record for a missing one could found a second cluster."""
+    """Raises FailedPrecondition for a damaged record: treating it as missing could found a second cluster."""
     try:
         return None if text is None else msgspec.json.decode(text, type=kind)
     except (msgspec.DecodeError, UnicodeError) as error:

@@ -1,4 +1,4 @@
-"""What a machine keeps of its own doings, in /var/lib/pyswarm-boot: `memory.json`, and `outcome` for who waits."""
+"""The boot service's state in /var/lib/pyswarm-boot: `memory.json`, and `outcome` for `pyswarm-install --wait`."""
 
 import os
 from pathlib import Path
@@ -11,7 +11,7 @@ from pyswarm.proto.errors import FailedPrecondition, ResourceExhausted
 
 FOLDER: Final = Path("/var/lib/pyswarm-boot")
 _OK = "ok"
-"""`pyswarm-install --wait` knows it, too."""
+"""`pyswarm-install --wait` compares against this value too."""
 
 
 class BootFiles:

@@ -1,7 +1,7 @@
-"""Decide a machine's next step towards being a node (pure).
+"""Decide a machine's next step towards founding or joining the cluster. Pure.
 
-There are never two clusters: a term has one outcome, the next term begins only when that says "not founded", and nobody
-joins before one says "founded". Clocks decide only how long a dead claimant is waited for.
+There are never two clusters: a term has one outcome, the next term begins only after a "not founded" outcome, and no
+machine joins before a "founded" one. Clocks only decide how long to wait for a dead claimant.
 """
 
 from dataclasses import dataclass, field
@@ -13,24 +13,24 @@ from pyswarm.deploy.boot.board import Claim, Outcome, Roster
 from pyswarm.deploy.boot.settings import Role
 
 CLAIM_SECONDS: Final = 180.0
-"""For the first term. The Nth has N times as long, so that machines succeed in the end, however slow they are."""
+"""Claim timeout of the first term. The Nth term gets N times as long, so that even slow machines eventually succeed."""
 
 
 class Memory(Struct, frozen=True):
-    """What a machine keeps on its disk."""
+    """The state that a machine persists on its disk."""
 
     founding: int = 0
-    """The term in which it has begun to found a cluster whose outcome it does not know yet."""
+    """The term in which it began to found a cluster whose outcome it does not know yet."""
     was_member: bool = False
     told: str = ""
-    """What the template has heard: `failure` or `success`."""
+    """The signal last sent to the template: `failure` or `success`."""
     retired_in: str = ""
-    """The id of the boot in which a notice came."""
+    """The id of the boot in which a termination notice arrived."""
 
 
 @dataclass(frozen=True)
 class Standing:
-    """What the machine's own daemons say. `role` is empty outside of a cluster."""
+    """The status reported by the machine's daemons. `role` is empty outside a cluster."""
 
     role: str = ""
     managers: tuple[str, ...] = ()
@@ -40,7 +40,7 @@ class Standing:
 
 @dataclass(frozen=True)
 class Term:
-    """The machine's own term while it is founding, else the first that is not known to have failed."""
+    """The machine's own term while it is founding; otherwise the first term not known to have failed."""
 
     number: int = 1
     claim: Claim | None = None
@@ -60,7 +60,7 @@ class Seen:
 
 @dataclass(frozen=True)
 class Stay:
-    """It is a node."""
+    """The machine is a node; nothing to do."""
 
 
 @dataclass(frozen=True)
@@ -75,29 +75,29 @@ class Stand:
 
 @dataclass(frozen=True)
 class Depose:
-    """Say that the claimant's time is over."""
+    """Record that the claim has expired."""
 
 
 @dataclass(frozen=True)
 class Found:
-    """Make the cluster, write its tokens, and say that it is founded."""
+    """Create the cluster, publish its tokens, and record the outcome."""
 
 
 @dataclass(frozen=True)
 class Settle:
-    """The cluster that it has made is the one."""
+    """The cluster that this machine created is the valid one."""
 
 
 @dataclass(frozen=True)
 class Abandon:
-    """Leave a cluster that it has no place in, to begin anew."""
+    """Leave a cluster that the machine no longer belongs to, and start over."""
 
     why: str
 
 
 @dataclass(frozen=True)
 class Knock:
-    """Have a dead manager removed."""
+    """Ask for a dead manager to be removed, so that this one can join."""
 
 
 @dataclass(frozen=True)

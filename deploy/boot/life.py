@@ -1,4 +1,6 @@
-"""When a machine does what: it tries until it is a node, tells the template, stays one, and goes on notice."""
+"""Lifecycle of a cloud machine: retry until it is a node, signal the template, stay a node, and leave on a termination
+notice.
+"""
 
 import asyncio
 from collections.abc import Awaitable, Callable
@@ -18,7 +20,7 @@ log = get_logger(__name__)
 TRY_SECONDS = 3.0
 STAY_SECONDS = 15.0
 NOTICE_SECONDS = 2.0
-"""Azure gives a spot machine 30 s."""
+"""Azure gives a spot machine only 30 s of notice."""
 STEP_DOWN_SECONDS = 60.0
 STEP_DOWN_PAUSE_SECONDS = 1.0
 
@@ -30,11 +32,11 @@ class Files(Disk, Protocol):
     def boot_id(self) -> str: ...
 
     def write_outcome(self, failure: str) -> None:
-        """Leave word for whoever waits on this machine; `failure` is empty once it is a node."""
+        """Record the outcome for a process that waits on this machine. `failure` is empty once it is a node."""
 
 
 class Complaints:
-    """Logs a reason when it is another than the last one, so that an hour of waiting is one line."""
+    """Logs a reason only when it differs from the last one, so that an hour of waiting is one line."""
 
     def __init__(self, event: str) -> None:
         self._event = event
@@ -65,7 +67,7 @@ class Life:
     wait_seconds: float
 
     async def run(self) -> None:
-        """Return when the machine has left on notice."""
+        """Return when the machine has left after a termination notice."""
         if self.files.read().retired_in == self.files.boot_id:
             notice = await self._notice()
         else:
@@ -97,7 +99,7 @@ class Life:
                     waiting.add(step.why)
                 elif isinstance(step, joining.Knock):
                     waiting.add("a manager is out of reach: this one joins when that is back or removed")
-                elif step != before:  # the same again: the board does not show yet what was written
+                elif step != before:  # a repeated step means that the board does not show the write yet
                     pause = 0.0
                 before = step
             except SwarmError as error:

@@ -1,6 +1,7 @@
-"""One machine's doings: each method looks, has `joining` or `upkeep` decide, and acts. None waits or repeats.
+"""Actions of one machine: each method observes, lets `joining` or `upkeep` decide, and acts. None waits or retries.
 
-A method may be interrupted anywhere, also by the machine's death, and raises SwarmError for what may work next time.
+A method may be interrupted at any point, including by the machine's death. It raises SwarmError for failures worth
+retrying.
 """
 
 from collections.abc import Mapping
@@ -23,10 +24,10 @@ from pyswarm.proto.log import get_logger
 log = get_logger(__name__)
 
 FOLLOWER_SECONDS = 120.0
-"""Followers look after the board, too, but rarely: the leader may be a promoted worker, which must not write there."""
+"""Followers update the board too, but rarely: the leader may be a promoted worker, which may not write there."""
 
 SECRETS_SECONDS = 60.0
-"""How often secrets are compared while the tokens stay the same: clouds charge for each reading."""
+"""How often secrets are compared while the tokens are unchanged: clouds charge for each read."""
 
 _Record = TypeVar("_Record", bound=Struct)
 
@@ -81,7 +82,7 @@ class Machine:
         return step
 
     async def look_after_the_board(self) -> None:
-        """On a manager: have the board and the secrets say what is so, and make room for a replacement."""
+        """On a manager: bring the board and the secrets up to date, and remove a dead manager for its replacement."""
         if self._role != "manager" or (await self._node.standing()).role != "manager":
             return
         if self._clock.monotonic() - self._looked_after_at < FOLLOWER_SECONDS and not await self._node.is_leader():
@@ -104,20 +105,22 @@ class Machine:
         self._looked_after_at = self._clock.monotonic()
 
     async def step_down(self) -> bool:
-        """Have this node be no manager, and return whether it is none. The last one stays: it holds the cluster."""
+        """Demote this node, and return whether it is no longer a manager. The last manager stays, since it holds the
+        cluster.
+        """
         if (await self._node.standing()).role != "manager":
             return True
         await self._node.step_down()
         return False
 
     async def leave(self, *, seconds_left: float) -> None:
-        """Leave with the tasks moved. Should the machine be started again, it joins anew."""
+        """Drain and leave the cluster. If the machine is started again, it rejoins."""
         if (await self._node.standing()).role:
             self._remember(was_member=False)
             await self._node.leave(drain_seconds=upkeep.drain_seconds(seconds_left))
 
     async def _look(self) -> tuple[Seen, str | None]:
-        """Return what the decision needs, and the token. For a node without trouble the cloud is asked nothing."""
+        """Return the decision's inputs and the join token. A healthy node makes no calls to the cloud."""
         memory, standing = self._disk.read(), await self._node.standing()
         roster, token, term = None, None, Term()
         if memory.founding:

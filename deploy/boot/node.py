@@ -1,4 +1,4 @@
-"""This machine's node, as an administrator would handle it: by the `pyswarm` command and the daemons' sockets."""
+"""Control this machine's node as an administrator would: with the `pyswarm` command and the daemons' sockets."""
 
 import asyncio
 import sys
@@ -26,7 +26,7 @@ MACHINE_LABEL: Final = "machine"
 REMOVE_DOWN_NODES_AFTER: Final = "30m"
 _STATUS_SECONDS = 30.0
 _COMMAND_SECONDS = 1800.0
-"""The commands have limits of their own, which follow progress: up to ten minutes for each daemon."""
+"""The commands have their own timeouts, which extend with progress: up to ten minutes for each daemon."""
 
 
 class Node(Protocol):
@@ -112,7 +112,7 @@ class LocalNode:
 
     @asynccontextmanager
     async def _control(self) -> AsyncIterator["ControlClient"]:
-        # Only now: it brings gRPC, which a worker's memory is spared.
+        # Imported lazily, so that workers do not pay the memory for gRPC.
         from pyswarm.cli.client.control import connect
 
         async with connect(self._settings) as client:
@@ -149,5 +149,5 @@ async def _pyswarm(*words: str, given: str = "") -> None:
             with suppress(ProcessLookupError):
                 process.kill()
     if process.returncode:
-        # Its last lines are the cause and the remedy; before them stands its progress.
+        # Its last lines are the cause and the remedy; progress output precedes them.
         raise Unavailable(f"{words[0]} has failed: {' '.join(said.decode(errors='replace').splitlines()[-4:])}")

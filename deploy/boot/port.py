@@ -1,8 +1,9 @@
-"""What a machine asks of its cloud. `deploy/aws/node` and `deploy/azure/node` answer, each with a function `connect`.
+"""The interface that a machine needs from its cloud. `deploy/aws/node` and `deploy/azure/node` implement it with
+`connect`.
 
-A method makes one attempt, with a deadline; the caller tries again. It raises `Unavailable` for what may pass (no
-answer, throttling, 5xx) and `PermissionDenied` for a refusal, which may pass as well: new roles take minutes to hold.
-No error holds a secret.
+Each method makes one attempt with a timeout; the caller retries. It raises `Unavailable` for transient failures (no
+response, throttling, 5xx) and `PermissionDenied` for a refusal, which may be transient too: new roles take minutes to
+propagate. No error contains a secret.
 """
 
 from dataclasses import dataclass
@@ -29,7 +30,7 @@ class Identity:
 
 @dataclass(frozen=True, slots=True)
 class Notice:
-    """The cloud is about to take this machine away for good. A reboot or a pause is no notice."""
+    """The cloud is about to terminate this machine. A reboot or a pause is not a notice."""
 
     reason: str
     """For the log: `spot interruption`, `scale-in`."""
@@ -37,38 +38,40 @@ class Notice:
     seconds_left: float
 
     handle: str = ""
-    """What `Cloud.release` needs to name it."""
+    """Identifies the notice to `Cloud.release`."""
 
 
 class Cloud(Protocol):
     async def identity(self) -> Identity: ...
 
-    # The board: texts of less than 4 kB under keys of [a-z0-9-], one board for each cluster, gone with the cluster.
-    # Managers read and write; workers read the key `managers` and nothing else. None of it is secret.
+    # The board: strings of less than 4 kB under keys of [a-z0-9-]. Each cluster has one board, deleted with it.
+    # Managers read and write; workers only read the key `managers`. Nothing on it is secret.
 
     async def read(self, key: str) -> str | None:
-        """Return None if there is no such key. The text may be some seconds old."""
+        """Return None if there is no such key. The value may be a few seconds stale."""
 
     async def create(self, key: str, text: str) -> bool:
-        """Write unless the key is there, and return whether this call wrote. Of all callers at most one ever does."""
+        """Write only if the key does not exist, and return whether this call wrote. At most one caller ever
+        succeeds.
+        """
 
     async def write(self, key: str, text: str) -> None: ...
 
-    # Two secrets, of less than 1 kB. Managers read and write both; workers read that of workers.
+    # Two secrets of less than 1 kB. Managers read and write both; workers read the workers' one.
 
     async def read_secret(self, role: Role) -> str | None:
-        """Return None if there is none yet. What a template has put there as a placeholder may be returned as it is."""
+        """Return None if there is none yet. A template's placeholder value may be returned as it is."""
 
     async def write_secret(self, role: Role, text: str) -> None: ...
 
     async def notice(self) -> Notice | None:
-        """Look once. It is called every few seconds."""
+        """Check once for a termination notice. Called every few seconds."""
 
     async def release(self, notice: Notice) -> None:
-        """Say that the machine can go now, where the cloud waits for that."""
+        """Report that the machine can be terminated now, if the cloud waits for that."""
 
     async def signal(self, *, succeeded: bool, reason: str) -> None:
-        """Tell the template how this machine's first boot has ended. That no template waits any more is no error."""
+        """Report the outcome of the first boot to the template. It is not an error if no template waits any more."""
 
 
 class Connect(Protocol):

@@ -1,7 +1,7 @@
-"""What `pyswarm-boot.service` needs of the machine.
+"""Setup steps of `pyswarm-boot.service`.
 
 python -m pyswarm.deploy.boot.service enable    install the unit and start it
-python -m pyswarm.deploy.boot.service fence     keep containers from the machine's identity, until the next boot
+python -m pyswarm.deploy.boot.service fence     block containers from the metadata service, until the next boot
 """
 
 import argparse
@@ -15,8 +15,8 @@ from pyswarm.proto.errors import SwarmError
 
 _UNIT = "pyswarm-boot.service"
 
-# Whoever reaches the metadata service has the machine's role, and by it the join tokens. Azure has no limit of hops
-# that keeps it from containers; its 168.63.129.16 hands out the machine's settings, and is its name server, too.
+# Access to the metadata service gives the machine's role, and thereby the join tokens. Azure has no hop limit that
+# keeps containers out; its 168.63.129.16 serves the machine's settings, and is also its DNS server.
 FENCE = """\
 add table ip pyswarm_cloud
 flush table ip pyswarm_cloud

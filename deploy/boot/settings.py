@@ -1,4 +1,6 @@
-"""What a template tells a machine in its user-data. Whatever runs on the machine can read that: there is no secret."""
+"""Boot settings, which a template passes in the user-data. Anything on the machine can read them, so they hold no
+secret.
+"""
 
 from pathlib import Path
 from typing import Annotated, Final, Literal
@@ -26,16 +28,22 @@ class BootSettings(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """On Azure: the artefact is a blob that is read as the managed identity `cloud["client_id"]`."""
 
     data_devices: tuple[str, ...] = ()
-    """Patterns of paths. The first disk among them that is blank, or was made so before, becomes /var/lib/pyswarm."""
+    """Path patterns. The first matching disk that is blank, or was formatted for pyswarm before, becomes
+    /var/lib/pyswarm.
+    """
 
     address_pool: str = ""
-    """Where the cluster's networks get subnets from; it must not overlap the machines' own. Empty: `init`'s default."""
+    """Address pool for the cluster's networks; it must not overlap the machines' network. Empty means
+    `init`'s default.
+    """
 
     wait_seconds: Annotated[int, msgspec.Meta(gt=0)] = 900
-    """After so long without being a node the machine tells the template that it has failed, and tries on."""
+    """If the machine is not a node after this time, it signals failure to the template, and keeps trying."""
 
     cloud: dict[str, str] = {}
-    """The provider's own. Installing reads AWS's `region`, `stack` and `resource`, and Azure's `client_id`."""
+    """Provider-specific settings. The installer reads AWS's `region`, `stack` and `resource`, and Azure's
+    `client_id`.
+    """
 
 
 def parse(text: bytes) -> BootSettings:

@@ -1,4 +1,6 @@
-"""Decide what a manager does for machines to come: what the board says, new tokens, room for a replacement (pure)."""
+"""Decide a manager's maintenance for future machines: the roster, token rotation, and removal of dead
+managers. Pure.
+"""
 
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -9,10 +11,10 @@ from pyswarm.deploy.boot.board import Newcomer, Roster
 ROTATION_SECONDS: Final = 24 * 3600.0
 
 DEAD_SECONDS: Final = 120.0
-"""Longer than a reboot. A manager that comes back after it was removed joins anew."""
+"""Longer than a reboot. A manager that returns after it was removed joins again."""
 
 KNOCK_SECONDS: Final = 120.0
-"""How long a newcomer counts as waiting; it says so again every few seconds."""
+"""How long a newcomer counts as waiting. It renews its record every few seconds."""
 
 
 @dataclass(frozen=True)
@@ -20,7 +22,7 @@ class Manager:
     node_id: str
     address: str
     is_of_the_cloud: bool
-    """Whether it has joined by itself. One that somebody has added by hand is theirs to remove."""
+    """Whether it joined by itself. A manager that was added manually must be removed manually."""
     is_reachable: bool
     down_since: float | None = None
 
@@ -39,7 +41,8 @@ def decide(
     missing = [each for each in managers if each.is_of_the_cloud and not each.is_reachable]
     dead = [each.node_id for each in missing if each.down_since is not None and now - each.down_since >= DEAD_SECONDS]
     is_awaited = newcomer is not None and now - newcomer.at < KNOCK_SECONDS
-    # An even number: the replacement was quicker than the death. Four with a dead one bear no loss, three bear one.
+    # An even count means that the replacement joined before the death was noticed. Four managers with a dead one
+    # tolerate no further failure; three tolerate one.
     must_remove = is_awaited or len(managers) % 2 == 0
     rotated_at = now if roster is None else roster.rotated_at
     must_rotate = abs(now - rotated_at) >= ROTATION_SECONDS
@@ -52,5 +55,5 @@ def decide(
 
 
 def drain_seconds(seconds_left: float) -> float:
-    """Return how much of a notice goes to moving tasks; the rest is for stopping those that are left."""
+    """Return how much of the notice period to spend moving tasks. The rest is for stopping those that remain."""
     return min(max(seconds_left - 30.0, seconds_left / 2, 1.0), 300.0)

@@ -1,7 +1,7 @@
-"""The one #cloud-config of every machine in every cloud: it installs pyswarm and starts `deploy/boot`.
+"""The #cloud-config shared by all machines on all clouds: it installs pyswarm and starts `deploy/boot`.
 
-It differs from machine to machine in one line, the `BootSettings` as JSON, and holds no secret. The templates carry
-copies, so that they work by themselves. Not here: anything that can wait until pyswarm is installed.
+It differs between machines in one line, the `BootSettings` as JSON, and holds no secret. The templates embed copies, so
+that they work on their own. Anything that can wait until pyswarm is installed belongs elsewhere.
 """
 
 import textwrap
@@ -24,12 +24,14 @@ runcmd:
 
 
 def parts() -> tuple[str, str]:
-    """Return what stands before and after the settings. Both are ASCII without `${`, which CloudFormation fills."""
+    """Return the text before and after the settings. Both are ASCII without `${`, which CloudFormation would
+    substitute.
+    """
     script = Path(__file__).with_name("install.py").read_text().rstrip("\n")
     return _BEFORE.format(script=textwrap.indent(script, " " * 6)), _AFTER
 
 
 def user_data(settings: str) -> str:
-    """Return the whole. `settings` is one line: JSON, or a template's expression for it."""
+    """Return the complete user-data. `settings` is one line: JSON, or a template expression that yields it."""
     before, after = parts()
     return before + settings + after

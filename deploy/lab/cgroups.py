@@ -1,4 +1,4 @@
-"""Weigh the labs' cgroup, and remove a host's cgroups, which a real machine would forget at a reboot."""
+"""Set the CPU weight of the labs' cgroup, and remove a host's cgroups, as a reboot would on a real machine."""
 
 import errno
 import os
@@ -47,9 +47,9 @@ def weigh_labs() -> None:
 
 
 def remove_cgroup_tree(name: str) -> None:
-    """Remove the cgroup `name` and all below it in every hierarchy, and its parents of ours when they are empty.
+    """Remove the cgroup `name` and its descendants in every hierarchy, and its lab parents if they are empty.
 
-    The processes in it must be dead already; the kernel takes a moment to let go of the last ones.
+    Its processes must already be dead; the kernel may take a short while to release the last ones.
     """
     for top in (root / name for root in hierarchies()):
         for folder, _, _ in os.walk(top, topdown=False):

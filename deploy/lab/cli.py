@@ -1,4 +1,4 @@
-"""`pyswarm lab up|down|ls|exec|kill|partition|heal`: a thin skin over `lab.py`."""
+"""`pyswarm lab up|down|ls|exec|kill|partition|heal`: a thin command-line wrapper around `lab.py`."""
 
 import os
 import sys
@@ -116,7 +116,7 @@ def execute(name: str, host: str, command: tuple[str, ...]) -> None:
     os.execvpe(line[0], line, machine.environment())
 
 
-@lab.command(help="Pull a host's plug: SIGKILL every process on it. `up` boots it again.", epilog=_example("kill w1"))
+@lab.command(help="Power off a host: SIGKILL every process on it. `up` boots it again.", epilog=_example("kill w1"))
 @_name
 @click.argument("host")
 @_explained

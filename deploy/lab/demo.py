@@ -1,4 +1,4 @@
-"""What `pyswarm lab up` shows once the cluster stands: an image, a stack, its page, and what to type next."""
+"""The demo that `pyswarm lab up` runs on a new cluster: an image, a stack, its page, and suggested next commands."""
 
 import subprocess
 from pathlib import Path
@@ -55,7 +55,7 @@ def fetch(lab: Lab, address: str, *, path: str = "/", timeout_seconds: float = 5
 
 
 def show(lab: Lab, say: Say) -> None:
-    """Deploy the example and print what there is to see."""
+    """Deploy the example and print its page and status."""
     say(f"registry: pushing {REGISTRY}/web:1")
     push_web_image(lab, "1")
     say(f"m1: pyswarm stack deploy -c {EXAMPLE.relative_to(EXAMPLE.parents[2])} {STACK}")
@@ -79,7 +79,7 @@ def _tasks(lab: Lab) -> list[dict[str, str]]:
 
 
 def what_next(lab: Lab, command: str) -> str:
-    """Return the lines that tell a newcomer what to type."""
+    """Return suggested next commands for a new user."""
     name = "" if lab.plan.name == "lab" else f" --name {lab.plan.name}"
     rows = [
         (f"{command} exec{name} m1 bash", "enter a host; `pyswarm` works there as on any machine"),

@@ -1,10 +1,11 @@
-"""Run `pyswarm …` on a lab's hosts without reading the command line's modules each time: that takes half a second.
+"""Fork server that runs `pyswarm …` on a lab's hosts without importing the CLI each time, which takes half a second.
 
-A process that has read them waits for commands and forks for each: the child enters the host's namespaces and goes on
-as the process that `nsenter … pyswarm …` becomes. Whoever drives a lab asks many times a second how things stand, on
-the processors that its daemons need.
+A process with the CLI preloaded forks for each command. The child enters the host's namespaces and continues as
+`nsenter … pyswarm …` would. This matters because code that drives a lab polls many times a second, on the CPUs that its
+daemons need.
 
-Run as `python -m pyswarm.deploy.lab.fork_server DESCRIPTOR`, the end of a socket; it ends with the other end.
+Run as `python -m pyswarm.deploy.lab.fork_server DESCRIPTOR`, one end of a socket pair; it exits when the other end
+closes.
 """
 
 import gc
@@ -26,7 +27,7 @@ _NUMBER_BYTES = 4
 
 
 class ForkServer:
-    """Started by its first command. One for a lab; its commands may run side by side."""
+    """Client of a lab's fork server, which is started by the first command. Commands may run concurrently."""
 
     def __init__(self) -> None:
         self._process: subprocess.Popen[bytes] | None = None
@@ -70,22 +71,22 @@ class ForkServer:
                         [sys.executable, "-m", __name__, str(theirs.fileno())],
                         pass_fds=[theirs.fileno()],
                         stdin=subprocess.DEVNULL,
-                        # What a terminal's Ctrl-C is for is whoever waits for a command.
+                        # Ctrl-C in a terminal is meant for the caller that waits for a command.
                         start_new_session=True,
                     )
             return self._door
 
 
 def _status(report: int, command: list[str], timeout_seconds: float) -> int:
-    """Wait for the exit status of a command, whose process tells its pid first."""
+    """Wait for a command's exit status. Its process first reports its pid."""
     pid = _number(report)
     if pid is None:
-        return 1  # it did not get onto its host, and has said why
+        return 1  # it failed to enter its host, and has printed why
     if not select.select([report], [], [], timeout_seconds)[0]:
         os.kill(pid, signal.SIGKILL)
         raise subprocess.TimeoutExpired(command, timeout_seconds)
     status = _number(report)
-    assert status is not None, "whoever waits for the command has ended before it"
+    assert status is not None, "the process that waits for the command exited before it"
     return status
 
 
@@ -107,7 +108,9 @@ def _content(stream: int) -> str:
 
 
 def _next_command(door: socket.socket) -> list[str] | None:
-    """Return a command's arguments in a new process on its host, or None, in this one, when nobody is left to ask."""
+    """In a forked child on the command's host, return its arguments. In this process, return None once the client is
+    gone.
+    """
     while True:
         message, descriptors, _, _ = socket.recv_fds(door, _MESSAGE_BYTES, 4)
         if not message:
@@ -125,7 +128,9 @@ def _next_command(door: socket.socket) -> list[str] | None:
 
 
 def _enter(host: int, descriptors: list[int]) -> None:
-    """Take the given streams and go on in a child on the host; this process waits for it and tells how it ended."""
+    """Adopt the given streams and continue in a child on the host. This process waits for it and reports its exit
+    status.
+    """
     from pyswarm.agent_runtime.kernel import numbers as n
     from pyswarm.agent_runtime.kernel.syscalls import syscall
 
@@ -156,7 +161,7 @@ def main() -> None:
 
     for module in iter_modules(commands.__path__, f"{commands.__name__}."):
         import_module(module.name)
-    # Nobody waits for those who wait for commands.
+    # Reap the intermediate processes automatically.
     signal.signal(signal.SIGCHLD, signal.SIG_IGN)
     gc.freeze()
     arguments = _next_command(door)
@@ -167,7 +172,7 @@ def main() -> None:
         command_line()
     except SystemExit as ended:
         sys.stdout.flush()
-        # To take apart all that was imported would take longer than most commands.
+        # Interpreter teardown would take longer than most commands.
         os._exit(ended.code if isinstance(ended.code, int) else 1)
 
 

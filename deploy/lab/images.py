@@ -1,8 +1,8 @@
 """Build the lab's web image without any container tool, and push it to a registry.
 
-    python -m pyswarm.deploy.lab.images build-web --version 1 --out web.tar --tag web:1 --push http://127.0.0.1:5000
+   python -m pyswarm.deploy.lab.images build-web --version 1 --out web.tar --tag web:1 --push http://127.0.0.1:5000
 
-The image is one layer: Debian's statically linked busybox under its usual names, and a small site. The same input gives
+The image is one layer: Debian's statically linked busybox with its applet links, and a small site. The same input gives
 the same bytes, hence the same digests.
 """
 
@@ -74,7 +74,7 @@ def busybox_files() -> dict[str, bytes | str]:
 
 
 def web_image(version: str) -> Image:
-    """Return the web image: a page that says which version answered, and where. Raises ValueError for odd versions."""
+    """Return the web image, whose page shows its version and host. Raises ValueError for an invalid version."""
     if not re.fullmatch(r"[A-Za-z0-9_.-]+", version):
         raise ValueError(f"{version!r} is no version: use letters, digits, dots, dashes and underscores")
     files = busybox_files() | {

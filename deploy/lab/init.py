@@ -48,7 +48,7 @@ def main(arguments: list[str]) -> None:
     _prepare(name, root, hosts_file)
     supervisor = _spawn_supervisor(root)
     print("ready", flush=True)
-    # Whoever started us waited for that line; keep no pipe of theirs open.
+    # The parent has waited for that line; do not keep its pipes open.
     null = os.open(os.devnull, os.O_RDWR)
     for descriptor in (0, 1, 2):
         os.dup2(null, descriptor)

@@ -48,7 +48,7 @@ class Lab:
     def _new_host(self, host: HostPlan) -> LabHost:
         return LabHost(self.plan, host, self.directory / "hosts" / host.name, self.switch, self._commands)
 
-    # -- finding and keeping
+    # -- loading and saving
 
     @classmethod
     def create(cls, name: str, *, managers: int, workers: int, labs: Path = LABS) -> "Lab":
@@ -125,7 +125,9 @@ class Lab:
     # -- up
 
     def start_network(self) -> None:
-        """Start the switch and the registry, if they do not run. A new switch means new wires: hosts reboot."""
+        """Start the switch and the registry if they are not running. A new switch needs new veth pairs, so the hosts
+        reboot.
+        """
         must_be_fit_for_a_node()
         if not self.switch.is_running:
             for host in self.hosts.values():
@@ -144,7 +146,7 @@ class Lab:
         return host
 
     def kill(self, name: str) -> None:
-        """Pull one host's plug."""
+        """Power off one host."""
         self.host(name).kill()
         self.save()
 
@@ -159,7 +161,7 @@ class Lab:
         if self._cluster_id(first) is None:
             say(f"{first.name}: pyswarm init --advertise-addr {first.address}")
             first.run("pyswarm", "init", "--advertise-addr", first.address)
-        # After a power cut its manager is there some seconds later than pyswarmd.
+        # After a power cut, the manager is ready some seconds later than pyswarmd.
         self._wait_for_manager()
         joining = [host for host in others if self._cluster_id(host) is None]
         if joining:
@@ -187,7 +189,7 @@ class Lab:
         self.wait_until(answering, "pyswarmd on every host", timeout_seconds=60)
 
     def _wait_for_manager(self) -> None:
-        """Raises what the managers say when none of them answers in the end."""
+        """Wait until a manager answers. On timeout, raise the managers' last error."""
         failure = CommandFailed("no manager answers")
 
         def answers() -> bool:
@@ -211,7 +213,7 @@ class Lab:
     def _all_ready(self) -> bool:
         return {node["Hostname"] for node in self.nodes() if node["Status"] == "Ready"} == set(self.hosts)
 
-    # -- asking
+    # -- queries
 
     def manager_command(self, *arguments: str, timeout_seconds: float = 60.0) -> str:
         """Run `pyswarm …` on the first running manager that answers and return its output."""
@@ -221,7 +223,7 @@ class Lab:
                 try:
                     return host.run("pyswarm", *arguments, timeout_seconds=timeout_seconds).stdout
                 except CommandFailed as error:
-                    # The first one's is told: the others may not even be members yet.
+                    # Report the first manager's error: the others may not even be members yet.
                     failure = failure or error
         raise failure or RuntimeError("no manager of the lab is running")
 
@@ -230,9 +232,9 @@ class Lab:
         return records(self.manager_command("node", "ls", "--format", "json"))
 
     def wait_until(self, holds: Callable[[], bool], what: str, *, timeout_seconds: float) -> float:
-        """Wait until `holds()`; return the seconds it took. Raises TimeoutError naming `what`.
+        """Wait until `holds()`, and return the seconds it took. Raises TimeoutError naming `what`.
 
-        For conditions seen only from outside, by running a command; each look costs a process already.
+        For conditions that can only be observed by running a command; each check already costs a process.
         """
         started = time.monotonic()
         while not holds():

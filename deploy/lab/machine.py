@@ -1,4 +1,4 @@
-"""One host of a lab: boot it, run commands on it, pull its plug."""
+"""One host of a lab: boot it, run commands on it, and power it off."""
 
 import os
 import signal
@@ -29,8 +29,9 @@ class LabHost:
     commands: ForkServer
     init: ProcessHandle | None = None
     extra_environment: dict[str, str] = field(default_factory=dict)
-    """Of every process of the host, from its next boot on: what a test slips in. What is meant for the loader, as
-    LD_PRELOAD is, does not reach the commands of `pyswarm`: theirs was done when the fork server began."""
+    """Extra variables for every process of the host from its next boot on, for tests. Loader variables such as
+    LD_PRELOAD do not affect `pyswarm` commands, which were loaded when the fork server started.
+    """
     extra_config: str = ""
     """Sections that its config.toml ends with, from its next boot on."""
 
@@ -54,7 +55,7 @@ class LabHost:
         return Path(f"/proc/{self.init.pid}/root") / inside.relative_to("/")
 
     def boot(self) -> None:
-        """Start the host's first process and plug its network in; does nothing when it runs already."""
+        """Start the host's first process and connect its network. Does nothing if it is already running."""
         if self.is_running:
             return
         self._write_disk()
@@ -92,7 +93,7 @@ class LabHost:
         (self.state / "etc/pyswarm/config.toml").write_text(config_toml(self.lab, self.plan) + self.extra_config)
 
     def kill(self) -> None:
-        """Pull the plug: SIGKILL every process of the host at once. Its disk stays."""
+        """Simulate a power cut: SIGKILL every process of the host at once. Its disk stays."""
         if self.init is not None:
             # The kernel kills a pid namespace with its first process, daemons and containers alike.
             self.init.kill(signal.SIGKILL)

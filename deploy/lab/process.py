@@ -65,9 +65,9 @@ class ProcessHandle:
 
 @contextmanager
 def ended_on_failure(process: "subprocess.Popen[bytes]") -> Iterator[None]:
-    """End a process that was just started when it does not come up, or whoever waits for that is interrupted.
+    """Kill a newly started process if it does not come up, or if the wait for it is interrupted.
 
-    Nobody has written down yet that it runs.
+    It has not been recorded anywhere yet, so it would otherwise leak.
     """
     try:
         yield

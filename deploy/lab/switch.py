@@ -45,7 +45,7 @@ class Switch:
 
     def _make_bridge(self) -> None:
         self.ip("link", "set", "lo", "up")
-        # Of its own, or the bridge would take the lowest of its ports' addresses, and change it when that host dies.
+        # Use a fixed address, or the bridge would take its lowest port's address, and change it when that host dies.
         self.ip("link", "add", BRIDGE, "address", BRIDGE_MAC, "type", "bridge")
         self.ip("address", "add", f"{GATEWAY}/{PREFIX_LENGTH}", "dev", BRIDGE)
         self.ip("link", "set", BRIDGE, "up")
@@ -66,8 +66,8 @@ class Switch:
 
     def plug_in(self, port: str, pid: int, address: str) -> None:
         """Give the namespace of process `pid` an `eth0` with `address`, wired to the bridge."""
-        # A host that was killed a moment ago may have its port still: the kernel ends namespaces in the background.
-        # That there is none is no error; any other trouble shows in what follows.
+        # A host that was just killed may still have its port, since the kernel destroys namespaces in the background. A
+        # missing port is not an error; any other problem surfaces in the next commands.
         subprocess.run(self.command("ip", "link", "delete", _port(port)), check=False, capture_output=True)
         self.ip("link", "add", _port(port), "type", "veth", "peer", "name", "eth0", "netns", str(pid))
         self.ip("link", "set", _port(port), "master", BRIDGE, "up")

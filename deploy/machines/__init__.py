@@ -1,14 +1,15 @@
-"""From machines to a cluster: `pyswarm deploy`, and the port behind which providers of machines stand.
+"""`pyswarm deploy`: turn machines into a cluster, through an interface that providers of machines implement.
 
-    port.py, offers.py    what a provider does, and how it is found
-    cloud_options.py      the options that clouds share
-    shells.py             running commands on a machine, by ssh or otherwise
-    scripts/              what is run there
-    artefacts.py          where the package comes from
-    records.py            what this machine remembers of a deployment
-    steps/                all that is the same for each provider
-    commands/             the command line
-    ssh/, lab.py          two providers; the clouds are `deploy/aws` and `deploy/azure`
+   interface.py          the provider interface
+   offers.py             the list of providers, and loading one
+   cloud_options.py      the options that clouds share
+   shells.py             running commands on a machine, by ssh or otherwise
+   scripts/              the scripts that are run there
+   artefacts.py          where the package comes from
+   records.py            the local record of a deployment
+   steps/                the logic that is the same for every provider
+   commands/             the command line
+   ssh/, lab.py          two providers; the clouds are `deploy/aws` and `deploy/azure`
 
-Nothing here runs on a node: what a cloud's machine does by itself is in `deploy/boot`.
+Nothing here runs on a node: what a cloud machine does by itself is in `deploy/boot`.
 """

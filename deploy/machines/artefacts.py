@@ -20,7 +20,7 @@ _BYTES_MAX = 1024**3
 
 
 def artefact_of(given: str, sha256: str) -> Artefact:
-    """Return what `--package` and `--sha256` name. A file is read; a URL is not asked yet."""
+    """Return the artefact that `--package` and `--sha256` name. A file is read; a URL is not fetched yet."""
     sha256 = sha256.lower()
     if sha256 and not _SHA256.fullmatch(sha256):
         raise DeployError(f"--sha256 {sha256[:80]!r} is no SHA-256", remedy="Take its 64 digits from SHA256SUMS.")
@@ -84,9 +84,9 @@ def _digest(file: Path) -> str:
 
 
 def kept(artefact: Artefact, folder: Path, *, is_fetched_here: bool) -> Artefact:
-    """Return it as a file in the deployment's folder: the next `make package` deletes the one in dist/.
+    """Return a copy of the artefact in the deployment's folder: the next `make package` deletes the one in dist/.
 
-    A URL stays one for machines that fetch it themselves.
+    A URL is left as it is for machines that fetch it themselves.
     """
     if artefact.url and not is_fetched_here:
         return artefact

@@ -1,4 +1,4 @@
-"""The options that mean the same on every cloud, and what they say: who may connect, and with which key."""
+"""Options shared by all clouds, and their parsing: which addresses may connect, and with which ssh key."""
 
 import ipaddress
 import re
@@ -76,9 +76,9 @@ def public_key_of(options: Options) -> str:
 
 
 def cloud_shell(context: Context, *, user: str, address: str, machine_id: str) -> SshShell:
-    """Return the shell of a machine whose host key nobody has seen yet: the first one is kept, and no other taken.
+    """Return the shell of a machine with an unknown host key, which is trusted on first use.
 
-    Keys are kept by `machine_id`, which must not come again, since clouds give an address to one machine after another.
+    Keys are stored by `machine_id`, which must never be reused, because clouds reuse addresses.
     """
     key = Path(context.options.text("ssh-key"))
     private = key.with_suffix("") if key.suffix == ".pub" and key.with_suffix("").exists() else key

@@ -22,7 +22,7 @@ class LabProvider:
             raise DeployError("a lab makes namespaces, which needs root", remedy="Run the command again with sudo.")
         self._context = context
         self._mark = context.folder / "lab"
-        """Tells the deployment's lab from one of the same name that `pyswarm lab up` has made."""
+        """Distinguishes the deployment's lab from one with the same name that `pyswarm lab up` created."""
         self._lab: Lab | None = None
         if self._mark.exists() and context.name in Lab.names(LABS):
             self._lab = Lab.load(context.name, labs=LABS)

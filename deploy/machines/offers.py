@@ -1,4 +1,4 @@
-"""Which providers there are, and loading one when it is needed."""
+"""The list of providers, and lazy loading of their modules."""
 
 import importlib
 from collections.abc import Mapping
@@ -10,10 +10,10 @@ from pyswarm.deploy.machines.port import Context, DeployError, Offer, Provider
 @dataclass(frozen=True)
 class Listed:
     module: str
-    """Has the provider's `OFFER`."""
+    """The module that defines the provider's `OFFER`."""
     help: str
     extra: str = ""
-    """Of pyproject.toml, with the libraries that it needs."""
+    """The extra in pyproject.toml with the libraries that the provider needs."""
 
 
 PROVIDERS: Mapping[str, Listed] = {

@@ -1,13 +1,13 @@
-"""The port between `pyswarm deploy` and a provider of machines.
+"""The interface between `pyswarm deploy` and a provider of machines.
 
-A provider makes, lists and deletes machines, and gives a shell on each. It asks no question, prints nothing, waits for
-no node, and neither drains nor upgrades: `steps/` does that for all of them. Every call may be interrupted and made
-again, and has a deadline. What goes wrong is raised as `DeployError`, with the cause and the remedy.
+A provider creates, lists and deletes machines, and gives a shell on each. It does not prompt, print, wait for nodes,
+drain or upgrade: `steps/` does that for all providers. Every call has a timeout, and may be interrupted and repeated.
+Failures are raised as `DeployError`, with a cause and a remedy.
 
-    up        check, price, [plan | apply], then machines and shell until all nodes are ready; boot_log of a straggler
-    scale     out as `up`; in: the nodes are drained and leave, then remove
-    upgrade   check, apply with the new artefact (for machines to come), then the package through each shell
-    down      destroy, leftovers
+   up        check, price, [plan | apply], then machines and shell until all nodes are ready; boot_log of a straggler
+   scale     out: as `up`; in: the nodes are drained and leave, then remove
+   upgrade   check, apply with the new artefact (for future machines), then install the package through each shell
+   down      destroy, leftovers
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -22,7 +22,7 @@ from pyswarm.proto.errors import FailedPrecondition
 HOURS_A_MONTH = 730
 
 Say = Callable[[str], None]
-"""Takes one line of progress, from any thread."""
+"""Receives one line of progress, from any thread."""
 
 
 class DeployError(FailedPrecondition):
@@ -63,15 +63,15 @@ class Artefact:
 
 @dataclass(frozen=True)
 class Wish:
-    """The cluster that is wanted. All that only some providers know is in their `Options`."""
+    """The desired state of a cluster. Provider-specific settings are in `Options`."""
 
     name: str
-    """1 to 24 small letters, digits and single hyphens; a letter first, and no hyphen last."""
+    """1 to 24 lowercase letters, digits and single hyphens; a letter first, and no hyphen last."""
     managers: int
     """1, 3, 5 or 7."""
     workers: int
     artefact: Artefact | None
-    """None only where the offer `needs_package` not."""
+    """None only if the offer does not set `needs_package`."""
 
 
 class MachineState(StrEnum):
@@ -91,7 +91,7 @@ class Machine:
     role: Role
     state: MachineState
     address: str = ""
-    """The one that its node advertises: by it a machine's node is found. Empty until it is known."""
+    """The address that its node advertises, which matches the machine to its node. Empty until it is known."""
     public_address: str = ""
     zone: str = ""
     size: str = ""
@@ -103,13 +103,13 @@ class PriceItem:
     what: str
     count: float
     dollars_an_hour: float | None
-    """Of one; None if it is not known."""
+    """Per unit; None if unknown."""
 
 
 @dataclass(frozen=True)
 class Price:
     items: tuple[PriceItem, ...] = ()
-    """Empty where nothing is paid for: then `up` asks no question."""
+    """Empty if nothing is billed, in which case `up` does not ask for confirmation."""
     note: str = ""
     """Where the figures are from, and what they leave out."""
 
@@ -118,7 +118,9 @@ class Provider(Protocol):
     """The machines of one deployment. `Offer.open` makes it."""
 
     def check(self, wish: Wish) -> Sequence[str]:
-        """Raise what would make `apply` fail, or what cannot be changed; return warnings. Changes nothing."""
+        """Raise for anything that would make `apply` fail or cannot be changed, and return warnings.
+        Changes nothing.
+        """
 
     def price(self, wish: Wish) -> Price: ...
 
@@ -126,25 +128,27 @@ class Provider(Protocol):
         """Return what `apply` would make or change, a line each. Changes nothing."""
 
     def apply(self, wish: Wish) -> None:
-        """Make what is missing, or go on with what was interrupted, and say what happens.
+        """Create what is missing, or resume what was interrupted, and report progress.
 
-        It never replaces or restarts a machine that runs: another artefact is for the machines that come later.
+        It never replaces or restarts a running machine: a new artefact only applies to future machines.
         """
 
     def machines(self) -> Sequence[Machine]:
         """Return the machines; none before `apply` and after `destroy`."""
 
     def remove(self, machines: Sequence[Machine], wish: Wish) -> None:
-        """Delete just these, whose nodes have left, and have none replace them. `wish` has the numbers without them."""
+        """Delete exactly these machines, whose nodes have left, without replacing them. `desired` has the counts
+        without them.
+        """
 
     def shell(self, machine: Machine) -> Shell:
-        """Return the way to run commands there, without connecting yet. For clouds: `shells.SshShell`."""
+        """Return a shell for the machine, without connecting yet. For clouds: `shells.SshShell`."""
 
     def boot_log(self, machine: Machine) -> str:
-        """Return what the machine said while it came up, without logging in to it; empty if there is nothing."""
+        """Return the machine's boot output, without logging in to it; empty if there is none."""
 
     def destroy(self) -> None:
-        """Delete all that `apply` made, also half of it or nothing, and return when it is gone."""
+        """Delete everything that `apply` created, even if it was partial or never ran, and return when it is gone."""
 
     def leftovers(self) -> Sequence[str]:
         """Return what still exists of the deployment, a line each."""
@@ -152,7 +156,9 @@ class Provider(Protocol):
 
 @dataclass(frozen=True)
 class Option:
-    """A flag of `pyswarm deploy up PROVIDER`. It is remembered: the other commands and the next `up` need it not."""
+    """A flag of `pyswarm deploy up PROVIDER`. Its value is stored, so other commands and the next `up` do
+    not need it.
+    """
 
     name: str
     """Without the dashes in front: `manager-size`."""
@@ -163,7 +169,7 @@ class Option:
     is_required: bool = False
     is_repeated: bool = False
     is_fixed: bool = False
-    """Whether another value is refused once the deployment exists, as another region is."""
+    """Whether the value cannot be changed once the deployment exists, like the region."""
 
 
 @dataclass(frozen=True)
@@ -193,20 +199,21 @@ class Context:
     name: str
     options: Options
     folder: Path
-    """The deployment's own on this machine, mode 0700, for files such as `known_hosts`. It exists from just before the
-    first `apply` until `down` has left nothing."""
+    """The deployment's local folder, mode 0700, for files such as `known_hosts`. It exists from just before the first
+    `apply` until `down` has removed everything.
+    """
     say: Say
 
 
 @dataclass(frozen=True)
 class Offer:
-    """What `pyswarm deploy` knows of a provider before it is opened. Its module imports no library of an extra."""
+    """A provider's description, available before it is opened. Its module imports no optional library."""
 
     example: str
     """What follows `pyswarm deploy up PROVIDER` in the help."""
     options: tuple[Option, ...]
     open: Callable[[Context], Provider]
-    """Imports the provider's libraries; `offers.py` explains a ModuleNotFoundError. It calls nobody yet."""
+    """Imports the provider's libraries, without any network call. `offers.py` explains a ModuleNotFoundError."""
     forms_itself: bool = True
     """Whether machines install the package and join by themselves. Else it is done through their shells."""
     needs_package: bool = True

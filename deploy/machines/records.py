@@ -1,6 +1,6 @@
-"""What this machine remembers of each deployment: a folder with the wish, the options and the package.
+"""The local record of each deployment: a folder with the desired state, the options and the package.
 
-It holds no token and no key. What exists is always asked of the provider and of the cluster.
+It holds no token and no key. The actual state is always read from the provider and the cluster.
 """
 
 import fcntl
@@ -32,7 +32,9 @@ class Record:
     wish: Wish
     options: Options
     cluster_id: str = ""
-    """Empty until there is a cluster. From then on no second one is begun, and another's machines are left alone."""
+    """Empty until a cluster exists. From then on no second cluster is created, and machines of other clusters are left
+    alone.
+    """
     format: int = _FORMAT
 
 
@@ -86,7 +88,7 @@ def read_file(file: Path, kind: type[T]) -> T | None:
     except FileNotFoundError:
         return None
     except (msgspec.DecodeError, UnicodeError) as error:
-        raise DeployError(f"{file} is damaged: {error}", remedy="Mend it, or take it from a backup.") from error
+        raise DeployError(f"{file} is damaged: {error}", remedy="Repair it, or restore it from a backup.") from error
 
 
 def write_file(file: Path, content: object) -> None:
@@ -98,7 +100,10 @@ def write_file(file: Path, content: object) -> None:
 
 @contextmanager
 def held(folder: Path, *, seen: Record | None) -> Iterator[None]:
-    """Keep other commands from changing the deployment, whose record was `seen`. A folder without one goes."""
+    """Lock the deployment against other commands, and check that its record is still `expected`.
+
+    A folder without a record is removed on exit.
+    """
     folder.mkdir(mode=0o700, parents=True, exist_ok=True)
     busy = DeployError(f"another command is changing {folder.name}", remedy="Run this one again when that has ended.")
     descriptor = os.open(folder, os.O_RDONLY)
@@ -119,5 +124,5 @@ def held(folder: Path, *, seen: Record | None) -> Iterator[None]:
 
 
 def forget(folder: Path) -> None:
-    """To be called while it is `held`."""
+    """Delete the record. Call this while the deployment is `locked`."""
     (folder / _FILE).unlink()

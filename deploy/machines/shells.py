@@ -1,6 +1,7 @@
-"""Run a command as root on a machine: by the system's `ssh`, with the user's own configuration and keys.
+"""Run a command as root on a machine, with the system's `ssh` and the user's own configuration and keys.
 
-Arguments stay words, whatever is in them. Secrets go through standard input, since arguments stand in `ps`.
+Arguments are always quoted, whatever they contain. Secrets go through standard input, since arguments are visible in
+`ps`.
 """
 
 import shlex
@@ -15,7 +16,7 @@ from typing import Protocol
 from pyswarm.proto.errors import FailedPrecondition, Unreachable
 
 COMMAND_SECONDS = 180.0
-"""For a throttled machine. One that is gone is found out sooner, by ssh's own signs of life."""
+"""Long enough for a throttled machine. A dead one is detected sooner, by ssh's keepalives."""
 
 _SCRIPTS = Path(__file__).with_name("scripts")
 _SSH_FAILED = 255
@@ -38,20 +39,20 @@ class Done:
 
     @property
     def complaint(self) -> str:
-        """The last lines of what a command that failed has said."""
+        """The last lines of a failed command's output."""
         lines = (self.errors.strip() or self.output.strip()).splitlines()
         return "\n".join(lines[-12:]) or f"exit status {self.status}"
 
 
 class Shell(Protocol):
     def run(self, *arguments: str, input: bytes | Path = b"", timeout_seconds: float = COMMAND_SECONDS) -> Done:
-        """Run a command as root. Raises Unreachable where the machine does not let us in, or time runs out."""
+        """Run a command as root. Raises Unreachable if the login fails or the command times out."""
 
     def command(self, *arguments: str, has_terminal: bool = False) -> Sequence[str]:
-        """Return the command line here that runs one there, as root."""
+        """Return the local command line that runs a command on the machine as root."""
 
     def login(self) -> Sequence[str]:
-        """Return what a person types to get onto the machine."""
+        """Return the command with which a user logs in to the machine."""
 
 
 @dataclass(frozen=True)
@@ -107,7 +108,7 @@ def too_slow(machine: str, timeout_seconds: float) -> Unreachable:
 
 
 def run_here(command: Sequence[str], *, on: str, input: bytes | Path, timeout_seconds: float) -> Done:
-    """Run the program that carries a command to the machine `on`."""
+    """Run the local program that transports a command to the machine `on`."""
     with input.open("rb") if isinstance(input, Path) else nullcontext() as file:
         try:
             done = subprocess.run(

@@ -1,4 +1,4 @@
-"""How a checkout becomes something to install: its version, a wheel, an sdist, tarballs and Debian packages.
+"""Packaging: a checkout's version, and its wheel, sdist, tarballs and Debian packages.
 
 `python -m pyswarm.deploy.package` is `make package`. `scripts/` and `node.py` run on the machine that installs. Nothing
 here makes a machine part of a cluster.

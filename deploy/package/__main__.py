@@ -1,9 +1,9 @@
-"""`make package`: build all that can be installed from this tree of sources, and write its checksums.
+"""`make package`: build all installable packages from this source tree, and write their checksums.
 
-    python -m pyswarm.deploy.package [--out DIR] PYTHON...
+   python -m pyswarm.deploy.package [--out DIR] PYTHON...
 
-One sdist; from that, for each interpreter, a wheel, a tarball and a Debian package. They are made aside: `--out` gets
-all of them or none, and loses those of earlier builds.
+It builds one sdist, and from that a wheel, a tarball and a Debian package for each interpreter. They are built in a
+temporary directory: `--out` gets all of them or none, and those of earlier builds are removed.
 """
 
 import argparse

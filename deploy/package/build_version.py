@@ -1,11 +1,11 @@
-"""Tell the version of a tree of sources: a clone, deep or shallow, an archive that git made, or an sdist.
+"""Compute the version of a source tree: a full or shallow clone, a git archive, or an sdist.
 
-    0.2.0                                the commit has the tag v0.2.0
-    0.2.0.dev20261225224851+gbd051593    CHANGELOG.md begins with a 0.2.0 that is not released yet
-    0.2.0+20270107091500.g3c1f09ab       it begins with the released 0.2.0, and the commit has no tag
+   0.2.0                                the commit has the tag v0.2.0
+   0.2.0.dev20261225224851+gbd051593    CHANGELOG.md begins with a 0.2.0 that is not released yet
+   0.2.0+20270107091500.g3c1f09ab       it begins with the released 0.2.0, and the commit has no tag
 
-The commit's time orders builds, where others count commits since a tag: a shallow clone and an archive cannot count.
-This runs before anything is installed, so it imports the standard library alone. `proto/generate.py` keeps the result.
+Builds are ordered by commit time rather than by commits since a tag, which a shallow clone or an archive cannot count.
+This runs before anything is installed, so it imports only the standard library. `proto/generate.py` stores the result.
 """
 
 import re
@@ -28,7 +28,7 @@ class Commit(NamedTuple):
     id: str
     made_at: int
     release: str = ""
-    """What its tag says, if it has one."""
+    """The version in its tag, if it has one."""
     is_changed: bool = False
     """Whether files differ from it."""
 

@@ -1,10 +1,10 @@
-"""What the scripts that install and remove pyswarm need of a running node, and cannot say in shell.
+"""Steps of the install and removal scripts that act on a running node and cannot be written in shell.
 
-    python -m pyswarm.deploy.package.node stop      end pyswarmd and its daemons; exit status 3 if it does not run
-    python -m pyswarm.deploy.package.node start     start it, through systemd where there is one
-    python -m pyswarm.deploy.package.node clear     remove links, routes and rules, once all containers have ended
+   python -m pyswarm.deploy.package.node stop      stop pyswarmd and its daemons; exit status 3 if it is not running
+   python -m pyswarm.deploy.package.node start     start it, through systemd if available
+   python -m pyswarm.deploy.package.node clear     remove links, routes and rules, once all containers have exited
 
-Containers go on through `stop` and `start`. Nothing that the node has stored about its cluster is touched.
+Containers keep running through `stop` and `start`. The node's stored cluster state is not touched.
 """
 
 import argparse
@@ -26,7 +26,9 @@ _UCRED = struct.Struct("3i")
 
 
 async def stop(paths: NodePaths) -> bool:
-    """Return whether pyswarmd ran. One that `pyswarm init` has started has no pid file: its socket tells who it is."""
+    """Stop pyswarmd and return whether it was running. Its pid comes from its socket: `pyswarm init` writes no pid
+    file.
+    """
     with socket.socket(socket.AF_UNIX) as caller:
         if caller.connect_ex(str(paths.supervisor_socket)):
             return False
@@ -58,7 +60,7 @@ async def clear(paths: NodePaths) -> None:
 
     if not paths.network_file.exists():
         return
-    # Else the network would be kept for containers of one's own, which have ended.
+    # Otherwise the network would be kept for standalone containers, which have exited.
     if paths.own_networks.exists():
         shutil.rmtree(paths.own_networks)
     network = Networks(paths, begin_with_settings(paths, component="uninstall"), DataPath())

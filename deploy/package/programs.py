@@ -1,4 +1,4 @@
-"""The programs that a build runs, and the interpreter that it is for."""
+"""Run the external programs of a package build, and describe its target interpreter."""
 
 import shutil
 import subprocess
@@ -11,11 +11,11 @@ _OLDEST = (3, 11)
 
 
 class BuildFailed(Exception):
-    """Says why, and what helps."""
+    """The message gives the cause and the remedy."""
 
 
 def run(*command: str | Path, at: Path | None = None) -> str:
-    """Return what a program printed. Raises BuildFailed with the end of what it said."""
+    """Return a program's standard output. Raises BuildFailed with the end of its output."""
     words = list(map(str, command))
     try:
         done = subprocess.run(

@@ -51,7 +51,7 @@ def _libraries(program: Path, wheel: Path, python: Interpreter, sources: Path) -
     # Libraries in `*.libs` were rewritten by patchelf, and strip can break those.
     rewritten = {folder.stem for folder in site.glob("*.libs")}
     run("strip", "--strip-unneeded", *(so for so in site.rglob("*.so") if _top(so, site) not in rewritten))
-    # Unchecked: a file's time changes on its way, and root would compile it anew, beside what the package owns.
+    # Unchecked hashes: file times change in transit, and root would recompile into files that the package does not own.
     options = ("-q", "-j0", "--invalidation-mode", "unchecked-hash", "-s", program, "-p", HOME)
     run(python.program, "-m", "compileall", *options, site)
 

@@ -1,4 +1,6 @@
-"""Build the sdist, and wheels from it: no wheel has what a clone has left over, and the sdist is known to be whole."""
+"""Build the sdist, and the wheels from it. This keeps a clone's stray files out of wheels, and proves the sdist
+complete.
+"""
 
 import sys
 from pathlib import Path
@@ -19,7 +21,7 @@ def wheel(of: Path, python: Interpreter, out: Path) -> Path:
     (made,) = out.glob(f"*-cp{python.version.replace('.', '')}-*.whl")
     with ZipFile(made) as archive:
         names = archive.namelist()
-    # To pip they are optional, and nodes would be slower without a word.
+    # pip treats the extensions as optional, and nodes would silently be slower without them.
     compiled = {name.partition(".")[0].replace("/pyswarm-init", "/_init") for name in names if _is_compiled(name)}
     if missing := [name for name in names if name.endswith(".c") and name.removesuffix(".c") not in compiled]:
         raise BuildFailed(

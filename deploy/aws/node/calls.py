@@ -30,7 +30,7 @@ class Answer:
     message: str = ""
 
     def must_be_good(self, *, hiding: str = "") -> None:
-        """`hiding` is a secret that was sent: AWS quotes values that it refuses."""
+        """Raise for an error response. `hiding` is a secret to redact: AWS quotes the values that it rejects."""
         if self.status == HTTPStatus.OK:
             return
         message = self.message.replace(hiding, "…") if hiding else self.message
@@ -46,7 +46,7 @@ class _JsonError(msgspec.Struct):
 
 
 def answer_of(action: str, status: int, body: bytes) -> Answer:
-    """Pure. What a proxy or a balancer answers in AWS's place has no code."""
+    """Pure. An error from a proxy or a load balancer, rather than AWS, has no code."""
     if status == HTTPStatus.OK:
         return Answer(action, status, body)
     text = body.decode(errors="replace")

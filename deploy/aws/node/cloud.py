@@ -1,6 +1,6 @@
-"""The port of `deploy/boot` on AWS. The policies in cluster.yaml allow these calls and no others.
+"""The `deploy/boot` cloud interface on AWS. The policies in cluster.yaml allow exactly these calls.
 
-PATH/board/KEY      String          PATH is /pyswarm/STACK/ID: a new stack of an old name sees nothing old
+PATH/board/KEY      String          PATH is /pyswarm/STACK/ID, so a new stack with an old name sees no old data
 PATH/tokens/ROLE    SecureString
 """
 
@@ -18,7 +18,7 @@ from pyswarm.proto.errors import InvalidArgument, Unavailable
 
 HOOK = "leave"
 HOOK_SECONDS = 390.0
-"""The hook's HeartbeatTimeout, less what the news may take to get here."""
+"""The hook's HeartbeatTimeout, minus the time that the notice may take to arrive."""
 
 _NEEDED = ("region", "stack", "resource", "path", "group")
 
@@ -108,7 +108,7 @@ class Aws:
             raise Unavailable(f"AWS's answer for the parameter {name} has an unknown form: {error}") from error
 
     async def _put(self, name: str, text: str, kind: str) -> None:
-        # Tags are taken only by a call that does not overwrite.
+        # Tags are only accepted by a call that does not overwrite.
         if name in self._existing or not await self._create(name, text, kind):
             (await self._send(name, text, kind, Overwrite=True)).must_be_good(hiding=text)
 
@@ -121,12 +121,12 @@ class Aws:
         return not is_there
 
     async def _send(self, name: str, text: str, kind: str, **more: object) -> Answer:
-        # An account's default may be the tier that is paid for.
+        # An account's default may be the paid tier.
         path = f"{self._told['path']}/{name}"
         return await self._calls.ssm("PutParameter", Name=path, Value=text, Type=kind, Tier="Standard", **more)
 
 
 def _must_be_heard(answer: Answer) -> None:
-    """Both services say with a ValidationError that nobody waits (any more) for what they are told."""
+    """Both services return a ValidationError when nothing is waiting for the signal (any more), which is harmless."""
     if answer.code != "ValidationError":
         answer.must_be_good()

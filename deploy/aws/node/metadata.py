@@ -1,4 +1,4 @@
-"""EC2's metadata service, in version 2 alone: each question shows a token that was asked for with PUT."""
+"""Client of the EC2 instance metadata service, IMDSv2 only: each request carries a token obtained with PUT."""
 
 from collections.abc import Mapping
 from datetime import datetime
@@ -15,9 +15,9 @@ from pyswarm.proto.errors import Unavailable
 
 _TIMEOUT = aiohttp.ClientTimeout(total=10)
 _TOKEN_SECONDS = 21600
-"""The longest that is given. One that has run out is answered with 401."""
+"""The maximum token lifetime. An expired token is answered with 401."""
 _CREDENTIALS_SECONDS = 120.0
-"""EC2 shows new ones at least five minutes before the old ones run out."""
+"""EC2 publishes new credentials at least five minutes before the old ones expire."""
 
 _Answer = TypeVar("_Answer", bound=msgspec.Struct)
 
@@ -61,13 +61,15 @@ class Metadata:
         return self._credentials
 
     async def spot_seconds_left(self) -> float | None:
-        """Return None unless this spot machine is about to be taken away."""
+        """Return the seconds until this spot instance is interrupted, or None without a notice."""
         if (text := await self._get("spot/instance-action")) is None:
             return None
         return max(_parsed(text, _SpotAction, "a spot notice").time.timestamp() - self._clock.now(), 0.0)
 
     async def is_being_terminated(self) -> bool:
-        """Whether the machine's group wants it gone. It says so while the lifecycle hook still holds the machine."""
+        """Return whether the Auto Scaling group is terminating the instance, which the lifecycle hook may
+        still hold.
+        """
         return await self._get("autoscaling/target-lifecycle-state") == "Terminated"
 
     async def _must_have(self, path: str) -> str:

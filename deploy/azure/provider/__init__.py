@@ -1,11 +1,11 @@
-"""What `pyswarm deploy` does on Azure, by the REST API of its resource manager. Nothing here runs on a node.
+"""`pyswarm deploy` on Azure, through the Azure Resource Manager REST API. Nothing here runs on a node.
 
-provider.py                     the port's answers, made of the rest
-choices.py                      options to the template's parameters (pure)
-capacity.py                     whether the region has the sizes, zones and quota (pure)
-refusals.py                     Azure's errors to cause and remedy (pure)
-group.py                        the resource group: made, listed, deleted, its vaults purged
-deployment.py, package.py       running the template; uploading a local package
-scale_sets.py, prices.py        the machines; what they cost
+provider.py                     the provider interface, built from the other modules
+choices.py                      converts the options to the template's parameters (pure)
+capacity.py                     checks the region's sizes, zones and quota (pure)
+errors.py                       converts Azure's errors to a cause and a remedy (pure)
+group.py                        creates, lists and deletes the resource group, and purges its vaults
+deployment.py, package.py       deploys the template; uploads a local package
+scale_sets.py, prices.py        the machines; their cost
 rest.py, login.py               requests; tokens
 """

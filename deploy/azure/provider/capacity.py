@@ -1,6 +1,6 @@
-"""Whether a region can give the machines that are missing: their sizes, in these zones, within the quota. Pure.
+"""Preflight checks of whether a region offers the missing machines' sizes, in these zones and within the quota. Pure.
 
-It reads Azure's lists of resource SKUs and of usages. Whether a zone has a machine free just now, neither tells.
+They use Azure's lists of resource SKUs and usages. Neither shows whether a zone has free capacity right now.
 """
 
 from collections import Counter
@@ -17,7 +17,7 @@ _IMAGES = {
     "3.12": ("Canonical:ubuntu-24_04-lts:server:", "Canonical:ubuntu-24_04-lts:server-arm64:"),
     "3.13": ("Debian:debian-13:13-gen2:", "Debian:debian-13:13-arm64:"),
 }
-"""By their Python: for x64, and for Arm."""
+"""Keyed by Python version: the x64 image and the Arm image."""
 
 
 @dataclass(frozen=True)
@@ -59,7 +59,7 @@ def check_size(sizes: Mapping[str, Size], choices: Choices, role: Role, *, packa
     name, region = choices.size_of(role), choices.region
     size = sizes.get(name)
     is_spot = choices.is_spot and role is Role.WORKER
-    # A package that was renamed does not tell its processor.
+    # The architecture of a renamed package is unknown.
     is_arm = (
         True if _has(package_name, "arm64", "aarch64") else False if _has(package_name, "amd64", "x86_64") else None
     )
@@ -98,7 +98,9 @@ def check_size(sizes: Mapping[str, Size], choices: Choices, role: Role, *, packa
 
 
 def _check_image(image: str, size: Size, package_name: str) -> None:
-    """Of other images than these, neither the Python nor the processor is known."""
+    """Check the image against the package and size. The Python and architecture of images not listed here
+    are unknown.
+    """
     fitting = {python: images[size.is_arm] for python, images in _IMAGES.items()}
     has = next((python for python, images in _IMAGES.items() if image.startswith(images)), None)
     needs = next((python for python in _IMAGES if f"-py{python}" in package_name), has)
@@ -116,7 +118,7 @@ def check_quota(usages: Sequence[Any], sizes: Mapping[str, Size], choices: Choic
     needed: Counter[str] = Counter()
     for role, count in new.items():
         size = sizes[choices.size_of(role)]
-        # Spot machines count against a quota of their own alone.
+        # Spot machines count only against their own quota.
         for quota in ("lowPriorityCores",) if choices.is_spot and role is Role.WORKER else ("cores", size.family):
             needed[quota.lower()] += count * size.cores
     short = [

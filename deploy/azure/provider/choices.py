@@ -1,4 +1,4 @@
-"""What the user has asked for, checked, and as the parameters of the template. Pure."""
+"""Validate the user's options and convert them to the template's parameters. Pure."""
 
 import ipaddress
 import re

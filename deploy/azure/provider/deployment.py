@@ -1,4 +1,4 @@
-"""Run the template in a group, and say what Azure does with it until it has ended."""
+"""Deploy the template to a resource group, and report Azure's progress until the deployment ends."""
 
 import json
 from collections.abc import Mapping
@@ -9,7 +9,7 @@ from pyswarm.deploy.azure.provider.refusals import Refused, at
 from pyswarm.deploy.azure.refresh import TEMPLATE
 
 _MINUTES = 45
-"""A machine gives up after the template's `wait_seconds`, and making it takes some minutes before that."""
+"""A machine gives up after the template's `wait_seconds`, and takes some minutes to create before that."""
 
 _NAME = "pyswarm"
 _ENDED = ("Succeeded", "Failed", "Canceled")
@@ -31,7 +31,9 @@ def deploy(group: Group, parameters: Mapping[str, Any]) -> Any:
 
 
 def wait_for_the_last(group: Group) -> None:
-    """Azure goes on when `up` is interrupted, and takes no second deployment meanwhile. How it ends does not matter."""
+    """Wait for a running deployment, ignoring its result. Azure continues an interrupted `up` and accepts no second
+    one.
+    """
     found = group.rest.find("look at the last deployment", _path(group))
     if found is not None and at(found, "properties", "provisioningState") not in _ENDED:
         group.say("waiting for the deployment that is under way")
@@ -63,6 +65,6 @@ def _line(operation: Any) -> str:
     if at(operation, "provisioningOperation") != "Create" or not kind:
         return ""
     kind = kind.rpartition("/")[2]
-    # Role assignments have numbers for names, and are told as one.
+    # Role assignments have numeric names, and are reported as one.
     what = kind if kind == "roleAssignments" else f"{kind} {name}"
     return f"{what}: {str(at(operation, 'provisioningState')).lower()}"

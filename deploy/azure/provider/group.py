@@ -1,6 +1,6 @@
-"""A deployment's resource group: making it, and deleting it with all that Azure would keep of it.
+"""A deployment's resource group: create it, and delete it together with what Azure would retain.
 
-A group is ours by its tag. Another of the same name is never changed.
+Ownership is determined by a tag. Another group with the same name is never changed.
 """
 
 import secrets
@@ -36,7 +36,7 @@ class Group:
         return f"{self.subscription}/resourceGroups/{self.name}"
 
     def check(self, region: str) -> Any:
-        """Return the group, or None if it is still to be made. Raise if it is of no use."""
+        """Return the group, or None if it does not exist yet. Raise if it cannot be used."""
         found = self._find()
         if found is None:
             return None
@@ -57,9 +57,9 @@ class Group:
         return found
 
     def ensure(self, region: str) -> str:
-        """Make the group if it is missing, and return its generation.
+        """Create the group if it is missing, and return its generation.
 
-        That goes into the vaults' names: a deleted vault that could not be purged keeps its name for 7 days.
+        The generation is part of the vaults' names: a deleted vault that could not be purged keeps its name for 7 days.
         """
         found = self.check(region)
         if found is None:
@@ -76,7 +76,7 @@ class Group:
         if found is not None and self._is_ours(found):
             self._refuse_to_delete_what_is_not_ours()
             self.say(f"deleting the resource group {self.name}")
-            # By force, or else each machine is given its minutes of notice.
+            # Force it, or each machine is given several minutes of notice.
             query = {"forceDeletionTypes": _AT_ONCE}
             self.rest.operate(f"delete {self.name}", "DELETE", self.path, query=query, minutes=45)
         for vault in self._deleted_vaults():
@@ -86,7 +86,7 @@ class Group:
                 self.rest.operate(f"purge the key vault {vault['name']}", "POST", path, minutes=15)
                 self.say(f"purged the key vault {vault['name']}")
             except Refused as error:
-                # It costs nothing and is in nobody's way; `leftovers` names it.
+                # The vault costs nothing and blocks nothing; `leftovers` lists it.
                 self.say(error.message)
 
     def leftovers(self) -> list[str]:
@@ -105,7 +105,8 @@ class Group:
         return bool(at(resource, "tags", TAG) == self.cluster)
 
     def _refuse_to_delete_what_is_not_ours(self) -> None:
-        # What Azure makes for a machine is named after the scale set. What it makes to scan an account, after that.
+        # Resources that Azure creates for a machine are named after the scale set, and those for scanning a storage
+        # account after the account.
         resources = self.resources()
         starts = (f"{self.cluster}-managers", f"{self.cluster}-workers")
         starts += tuple(

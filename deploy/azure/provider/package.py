@@ -1,4 +1,6 @@
-"""Put a local package into the cluster's private container, from where machines fetch it as their identities."""
+"""Upload a local package to the cluster's private container, from which machines fetch it with their managed
+identities.
+"""
 
 import email.utils
 import hashlib
@@ -11,7 +13,7 @@ from pyswarm.deploy.machines.port import Artefact, DeployError
 
 
 def is_uploaded(group: Group, artefact: Artefact) -> bool:
-    """False as well where this login may not look yet."""
+    """Also returns False if this login has no read access yet."""
     accounts = group.rest.listed("list storage accounts", f"{group.path}/providers/Microsoft.Storage/storageAccounts")
     ours = [at(each, "properties", "primaryEndpoints", "blob") for each in accounts if at(each, "tags", TAG)]
     return any(blobs and _ask(group, "HEAD", blobs, artefact).status == 200 for blobs in ours)
@@ -25,7 +27,7 @@ def upload(group: Group, artefact: Artefact, *, blobs: str) -> None:
         status = _ask(group, "HEAD", blobs, artefact).status
         if status == 200:
             return
-        # Azure's servers learn of a role one by one: the right to look does not promise the right to write.
+        # A role propagates to Azure's servers one by one, so read access does not imply write access.
         if status != 403 and (answer := _ask(group, "PUT", blobs, artefact, _content(artefact))).status != 403:
             answer.checked(f"upload {artefact.name}")
             return

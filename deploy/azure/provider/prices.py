@@ -1,4 +1,4 @@
-"""What a cluster costs, by Azure's public list of retail prices. A price that is not in it is not known."""
+"""Estimate a cluster's cost from Azure's public retail price list. Missing prices are reported as unknown."""
 
 from collections.abc import Sequence
 from functools import cache
@@ -25,7 +25,7 @@ def price_of(rest: Rest, choices: Choices, wish: Wish) -> Price:
         if failures:
             return ()
         asked = f"armRegionName eq '{choices.region}' and priceType eq 'Consumption' and {condition}"
-        # Each question has a handful of rows, and a page holds a thousand.
+        # Each query matches a handful of rows, and a page holds a thousand.
         url = f"{rest.endpoints.prices}/api/retail/prices?$filter={quote(asked)}"
         try:
             return at(rest.send("GET", url, attempts=2).checked("read prices").json, "Items") or ()

@@ -1,4 +1,4 @@
-"""The answers to `deploy/machines/port.py` on Azure. All that is known of a deployment is read from Azure."""
+"""Azure implementation of the `deploy/machines` provider. All state of a deployment is read from Azure."""
 
 import base64
 import ipaddress
@@ -55,7 +55,8 @@ class AzureProvider:
         try:
             usages = self._rest.listed("read the quota", f"{compute}/locations/{choices.region}/usages")
         except Refused as error:
-            # So it is in a subscription that has never had a machine. The deployment registers it, and checks again.
+            # This happens in a subscription that has never had a machine. The deployment registers it, and checks
+            # again.
             return [error.message]
         capacity.check_quota(usages, sizes, choices, new)
         return []
@@ -93,7 +94,7 @@ class AzureProvider:
         generation = group.ensure(choices.region)
         deployment.wait_for_the_last(group)
         scale_sets.delete_failed(group)
-        # A lower capacity would have Azure choose which machines go. They go by `remove`.
+        # With a lower capacity, Azure would choose which machines to delete. That is left to `remove`.
         existing = scale_sets.scale_sets(group)
         counts = {f"{role}s": max(count_of(wish, role), _capacity(existing.get(role))) for role in Role}
         parameters = {**parameters_of(choices, wish, public_key=public_key), **counts, "generation": generation}
@@ -146,7 +147,9 @@ def _check_what_stays(choices: Choices, existing: Mapping[Role, Any]) -> None:
 
 
 def _address_warnings(token: str, admin_from: Sequence[str]) -> list[str]:
-    """Azure has no service that tells a caller's address. A person's token mostly names where they logged in from."""
+    """Warn if --admin-from excludes the caller. Azure cannot report a caller's address, but a user's token usually has
+    it.
+    """
     try:
         claims = json.loads(base64.urlsafe_b64decode(token.split(".")[1] + "=="))
         address = ipaddress.IPv4Address(claims["ipaddr"])

@@ -1,6 +1,6 @@
-"""Azure's errors, as a cause and a remedy. Pure.
+"""Convert Azure's errors to a cause and a remedy. Pure.
 
-Azure wraps the cause in errors that only say "see details", and sometimes writes it as JSON into a message.
+Azure wraps the cause in errors that only read "see details", and sometimes embeds it as JSON in a message.
 """
 
 import json
@@ -46,7 +46,7 @@ _CHARACTERS_MAX = 1500
 
 
 class Refused(DeployError):
-    """Azure has answered, with an error."""
+    """An error response from Azure."""
 
     def __init__(self, what: str, error: Any) -> None:
         causes = list(dict.fromkeys(_causes(error, _DEPTH_MAX))) or ["Azure gives no reason"]
@@ -54,12 +54,12 @@ class Refused(DeployError):
         if len(causes) > _CAUSES_MAX:
             said += f"\n  and {len(causes) - _CAUSES_MAX} more"
         whole = " ".join(causes).lower()
-        remedy = next((remedy for sign, remedy in _REMEDIES if sign.lower() in whole), f"Mend that. {AGAIN}")
+        remedy = next((remedy for sign, remedy in _REMEDIES if sign.lower() in whole), f"Fix that. {AGAIN}")
         super().__init__(f"cannot {what}: {said}", remedy=remedy)
 
 
 def at(value: Any, *path: str | int) -> Any:
-    """Return what lies so deep in an answer, or None: Azure leaves out what is not set."""
+    """Return a nested value of a response, or None: Azure omits unset fields."""
     for step in path:
         try:
             value = value[step]

@@ -1,6 +1,6 @@
-"""Requests to Azure: with a token, again when throttled, page by page, and to the end of an operation.
+"""Azure REST client: authentication, retries when throttled, pagination, and polling of long-running operations.
 
-It knows no resource. A token for the resource manager goes to the resource manager's address alone.
+It knows no specific resources. A token for the resource manager is only ever sent to the resource manager's address.
 """
 
 import http.client
@@ -27,7 +27,7 @@ VERSIONS = {
     "Microsoft.Storage": "2023-05-01",
     "": "2022-12-01",
 }
-"""Of the API, by the first of these that follows `/providers/` in a path."""
+"""API versions, selected by the first key that follows `/providers/` in a path."""
 _RESOURCES_VERSION = "2022-09-01"
 
 POLL_SECONDS = 5.0
@@ -43,7 +43,7 @@ class Endpoints:
 
     @classmethod
     def of_environment(cls) -> "Endpoints":
-        """One address stands for both, for a mock."""
+        """A single URL overrides both endpoints, for a mock."""
         url = os.environ.get("PYSWARM_AZURE_ENDPOINT", "").rstrip("/")
         return cls(url, url) if url else cls()
 
@@ -73,7 +73,7 @@ class Answer:
 class Rest:
     endpoints: Endpoints
     token: Callable[[str], str]
-    """Gives one for an audience."""
+    """Returns a token for an OAuth audience."""
     pause: Callable[[float], None] = time.sleep
     monotonic: Callable[[], float] = time.monotonic
 
@@ -97,7 +97,7 @@ class Rest:
         raise DeployError(f"cannot {what}: Azure's list does not end", remedy=AGAIN)
 
     def operate(self, what: str, method: str, path: str, *, minutes: int, **more: Any) -> None:
-        """Ask for a change, and return when Azure has made it."""
+        """Request a change, and return when Azure has completed it."""
         answer = self.manage(method, path, **more).checked(what)
         operation = answer.headers.get("Azure-AsyncOperation")
         url = operation or (answer.headers.get("Location") if answer.status == 202 else None)
@@ -112,7 +112,7 @@ class Rest:
                 return
 
     def rounds(self, what: str, *, minutes: int, remedy: str = AGAIN) -> Iterator[None]:
-        """Yield at once and then every few seconds, as Azure sends no events; raise when the time is over."""
+        """Yield immediately and then every few seconds, since Azure sends no events. Raise on timeout."""
         deadline = self.monotonic() + minutes * 60
         while self.monotonic() < deadline:
             yield
@@ -141,7 +141,7 @@ class Rest:
         headers: Mapping[str, str] | None = None,
         attempts: int = _ATTEMPTS,
     ) -> Answer:
-        """Return whatever Azure answers in the end. All that we ask for can be asked twice."""
+        """Return Azure's final response after retries. All requests made here are idempotent."""
         while True:
             attempts -= 1
             request = urllib.request.Request(url, body, dict(headers or {}), method=method)
@@ -164,7 +164,7 @@ class Rest:
 
 
 def _answer_to(request: urllib.request.Request) -> Answer:
-    # The time is for all that is sent at once: a package may go over a line of 20 kB/s.
+    # The timeout covers the whole upload: a package may go over a 20 kB/s link.
     seconds = 60 + int(len(request.data) if isinstance(request.data, bytes) else 0) / 20_000
     try:
         with urllib.request.urlopen(request, timeout=seconds) as answer:
@@ -175,7 +175,9 @@ def _answer_to(request: urllib.request.Request) -> Answer:
 
 
 def _is_absent(answer: Answer) -> bool:
-    """A subscription that this login does not see must not look like one in which nothing is left."""
+    """Return whether a resource is missing. A subscription that this login cannot see must not look like an
+    empty one.
+    """
     return answer.status == 404 and at(answer.json, "error", "code") != "SubscriptionNotFound"
 
 

@@ -1,4 +1,6 @@
-"""The machines of the two scale sets: listing them, their consoles, deleting some, and those that never came up."""
+"""Machines of the two scale sets: list them, read their consoles, and delete them, including those that
+never started.
+"""
 
 import secrets
 from collections.abc import Mapping, Sequence
@@ -11,7 +13,7 @@ from pyswarm.deploy.machines.port import Machine, MachineState, Role
 _COMPUTE = "providers/Microsoft.Compute"
 _EXTENSION = "pyswarm-joined"
 _NOT_JOINED = "exit status="
-"""In the extension's error when its command has run and failed, and not when the machine's agent is silent."""
+"""Appears in the extension's error if its command ran and failed, but not if the machine's agent is unresponsive."""
 
 
 def scale_sets(group: Group) -> dict[Role, Any]:
@@ -25,7 +27,7 @@ def machines(group: Group) -> list[Machine]:
     found = _virtual_machines(group)
     if not found:
         return []
-    # Azure writes the same id in capitals here and in small letters there.
+    # Azure is inconsistent about the case of ids.
     network = {
         each["id"].lower(): each
         for kind in ("networkInterfaces", "publicIPAddresses")
@@ -63,7 +65,7 @@ def _state(properties: Any) -> MachineState:
 
 
 def delete(group: Group, role: Role, names: Sequence[str]) -> None:
-    """Asked of the scale set, which lowers its capacity by as many."""
+    """Delete machines through the scale set, which lowers its capacity accordingly."""
     present = {each["name"] for its_role, each in _virtual_machines(group) if its_role is role}
     if left := sorted(present.intersection(names)):
         group.say(f"deleting {', '.join(left)}")
@@ -80,7 +82,9 @@ def delete_failed(group: Group) -> None:
 
 
 def _has_never_joined(group: Group, machine: Any) -> bool:
-    """A machine tries on after it has failed the deployment, and may be a manager by now: it is asked again."""
+    """Check again whether a failed machine has joined: it keeps trying after failing the deployment, and may be a
+    manager now.
+    """
     path = f"{machine['id']}/extensions/{_EXTENSION}"
     extension = group.rest.find(f"look at {machine['name']}", path)
     if _provisioning(extension) == "Succeeded":
@@ -88,7 +92,7 @@ def _has_never_joined(group: Group, machine: Any) -> bool:
     if _has_not_booted(machine):
         return True
     if extension is None:
-        # Azure has found no room for it, or else somebody has taken the extension from a machine that runs.
+        # Either Azure had no capacity for it, or the extension was removed from a running machine.
         return _state(machine["properties"]) is not MachineState.RUNNING
     group.say(f"asking {machine['name']}, which had failed, whether it has joined since")
     body = {"properties": {"forceUpdateTag": secrets.token_hex(4)}}
@@ -122,7 +126,7 @@ def console(group: Group, name: str) -> str:
 
 
 def _virtual_machines(group: Group) -> list[tuple[Role, Any]]:
-    # Azure tells whether they run only with this filter.
+    # Azure only reports their power state with this filter.
     return [
         (role, each)
         for role, scale_set in scale_sets(group).items()

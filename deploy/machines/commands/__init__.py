@@ -1,1 +1,1 @@
-"""`pyswarm deploy …`: flags, questions and tables. What is done is in `steps/`; no provider is known here by name."""
+"""`pyswarm deploy …`: flags, prompts and tables. The logic is in `steps/`; no provider is referred to by name here."""

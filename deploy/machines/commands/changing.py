@@ -123,7 +123,7 @@ def down(name: str | None, yes: bool, dry_run: bool, forget: bool) -> None:
         raise click.UsageError("--yes needs --name.")
     record = records.existing(name)
     name = record.wish.name
-    # To forget must work without the provider, whose account may be gone.
+    # --forget must work without the provider, whose account may be gone.
     deployment = None if forget else Deployment(record, shared.manner_of())
     if deployment is None:
         shared.say(f"{name} is forgotten here. Whatever exists of it stays.")

@@ -1,4 +1,4 @@
-"""`pyswarm deploy ls|status|logs|cost|exec`: what changes no deployment."""
+"""`pyswarm deploy ls|status|logs|cost|exec`: the commands that do not change a deployment."""
 
 import json
 import os
@@ -71,7 +71,7 @@ def status(name: str | None, format_: str, quiet: bool) -> None:
 )
 @shared.name_option
 @click.option("-n", "--tail", type=click.IntRange(1, 10**6), default=30, metavar="N", help="Lines of each log (30).")
-@click.option("--boot", is_flag=True, help="What the provider has heard on the console, without logging in.")
+@click.option("--boot", is_flag=True, help="Show the console output from the provider, without logging in.")
 @click.argument("names", metavar="[MACHINE...]", nargs=-1)
 def logs(name: str | None, tail: int, boot: bool, names: Sequence[str]) -> None:
     deployment = shared.opened(name)

@@ -1,4 +1,4 @@
-"""What the commands of `pyswarm deploy` have in common: flags, the question, and the table of machines."""
+"""Helpers shared by the `pyswarm deploy` commands: flags, the confirmation prompt, and the table of machines."""
 
 import re
 import sys
@@ -41,7 +41,7 @@ def _positive(_context: click.Context, _option: click.Parameter, seconds: float)
 
 name_option: Decorator = click.option("--name", metavar="NAME", help="Which deployment, if there are several.")
 yes_option: Decorator = click.option("-y", "--yes", is_flag=True, help="Do not ask.")
-dry_run_option: Decorator = click.option("--dry-run", is_flag=True, help="Check, and say what would be done.")
+dry_run_option: Decorator = click.option("--dry-run", is_flag=True, help="Check, and print what would be done.")
 package_option: Decorator = click.option("--package", metavar="FILE|URL", help="The .deb or tarball for the nodes.")
 sha256_option: Decorator = click.option("--sha256", default="", metavar="HEX", help="Its checksum; a URL needs it.")
 timeout_option: Decorator = click.option(
@@ -55,7 +55,7 @@ def example(words: str) -> str:
 
 
 def plain(text: str) -> str:
-    """Return it without the codes by which a machine's console would drive the user's terminal."""
+    """Remove control characters, with which a machine's console output could control the user's terminal."""
     return _CONTROLS.sub("", text)
 
 

@@ -1,4 +1,4 @@
-"""`pyswarm deploy up PROVIDER`: one command for each provider, made of its offer when it is asked for."""
+"""`pyswarm deploy up PROVIDER`: one subcommand per provider, built on demand from its offer."""
 
 import shlex
 import time
@@ -123,7 +123,7 @@ def _options(offer: Offer, given: Mapping[str, Any], before: Record | None) -> O
 
 
 def _value(option: Option, given: str | bool | tuple[str, ...] | None) -> tuple[str, ...] | None:
-    """Return None for what was not given. An empty word takes back what an earlier `up` said."""
+    """Return None if the option was not given. An empty value clears what an earlier `up` set."""
     if given is None or given == ():
         return None
     if isinstance(given, bool):

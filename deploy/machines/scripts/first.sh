@@ -1,4 +1,4 @@
-# What stands in front of each script here. They run as root, in any POSIX shell.
+# Preamble of every script here. They run as root, in any POSIX shell.
 set -eu
 umask 022
 PATH=$PATH:/usr/local/sbin:/usr/local/bin:/usr/sbin:/sbin

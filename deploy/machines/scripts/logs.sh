@@ -1,4 +1,4 @@
-# LINES: print the end of each log that tells how the node came up and fares.
+# LINES: print the end of each log that shows how the node started and runs.
 if [ -z "$root" ] && [ -d /run/systemd/system ]; then
   echo "==> journal <=="
   journalctl --quiet --no-pager --lines "$1" --unit 'pyswarm*' || true

@@ -1,4 +1,4 @@
-# Print what steps/facts.py reads. Changes nothing.
+# Print the machine's properties for steps/machine_info.py. Changes nothing.
 echo "system=$(uname -s)"
 echo "processor=$(uname -m)"
 echo "pythons=$(cd /usr/bin && for each in python3.[0-9][0-9]; do [ ! -x "$each" ] || printf '%s ' "${each#python}"; done)"

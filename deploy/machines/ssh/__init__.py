@@ -1,1 +1,1 @@
-"""The provider `ssh`: machines that exist already, and that the user can log in to. It makes and deletes none."""
+"""The `ssh` provider, for existing machines that the user can log in to. It creates and deletes no machines."""

@@ -1,4 +1,4 @@
-"""The machines that the options list, and whether each may become a node of the deployment (pure)."""
+"""Parse the hosts listed in the options, and check whether each may become a node of the deployment. Pure."""
 
 import ipaddress
 import re
@@ -59,7 +59,7 @@ def must_differ(hosts: Sequence[Host]) -> None:
 
 
 def must_be_free(destination: str, facts: Facts, *, owner: str, cluster_id: str) -> None:
-    """Raise unless the machine is nobody's, or this deployment's already."""
+    """Raise unless the machine is unclaimed or already belongs to this deployment."""
     if facts.owner not in ("", owner):
         raise DeployError(
             f"{destination} belongs to another deployment, {facts.owner.rpartition(' ')[0]}",
@@ -73,7 +73,9 @@ def must_be_free(destination: str, facts: Facts, *, owner: str, cluster_id: str)
 
 
 def is_elsewhere(facts: Facts, *, owner: str, cluster_id: str) -> bool:
-    """Whether it is a node of another cluster. Until ours is noted, that of a machine that we have marked is ours."""
+    """Return whether it is a node of another cluster. Until our cluster id is recorded, a machine with our mark counts
+    as ours.
+    """
     if not facts.cluster_id:
         return False
     return facts.cluster_id != cluster_id if cluster_id else not owner or facts.owner != owner

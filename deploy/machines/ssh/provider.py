@@ -1,6 +1,6 @@
-"""Take machines for a deployment through ssh, and give them back as they were.
+"""Claim machines for a deployment over ssh, and restore them to their previous state on release.
 
-Each gets a mark with the deployment's name and a random number before anything else is done to it, and nothing is
+Each machine is marked with the deployment's name and a random number before anything else is done to it. Nothing is
 removed from a machine without that mark.
 """
 
@@ -64,7 +64,7 @@ class SshProvider:
         return known or replace(host, address=host.address or self._address(shell)), facts
 
     def _address(self, shell: SshShell) -> str:
-        """Return the machine's own end of the connection. sudo would drop the variable."""
+        """Return the machine's end of the ssh connection. This runs without sudo, which would drop the variable."""
         said = shell.run_as_user("sh", "-c", f'echo "{_SIGN}$SSH_CONNECTION"').output.rpartition(_SIGN)[2].split()
         return node_address(shell.destination, said[2] if len(said) > 2 else "")
 
@@ -95,7 +95,7 @@ class SshProvider:
         return [Machine(host.destination, host.role, MachineState.RUNNING, host.address) for host in self._taken.hosts]
 
     def remove(self, machines: Sequence[Machine], wish: Wish) -> None:  # noqa: ARG002
-        """One that is out of reach is given up: that may be why it goes."""
+        """Release machines. An unreachable one is dropped with a warning: that may be why it is being removed."""
         names = [machine.id for machine in machines]
         for failure in filter(None, on_each(names, self._release)):
             self._context.say(f"Warning: pyswarm stays on {failure}")
@@ -117,7 +117,7 @@ class SshProvider:
         return [f"pyswarm on {each}" for each in self._left or (host.destination for host in self._taken.hosts)]
 
     def _release(self, name: str) -> str:
-        """Return why it could not be done; empty if it was."""
+        """Release a machine. Return the reason for a failure, or "" on success."""
         shell, owner = self._shell(name), self._taken.owner
         try:
             facts = look(shell, name)

@@ -1,6 +1,6 @@
-"""`up` and `scale`: check, tell the price, ask, and then make a deployment what its new record says.
+"""`up` and `scale`: validate, show the price, confirm, and then converge a deployment on its new record.
 
-New machines are ready before old ones go, so that tasks and the managers' quorum have somewhere to move.
+New machines are ready before old ones are removed, so that tasks and the managers' quorum have somewhere to move.
 """
 
 from collections.abc import Sequence
@@ -23,7 +23,9 @@ from pyswarm.proto.errors import Unreachable
 def change(
     deployment: Deployment, *, before: Record | None, remove: Sequence[Machine] = (), is_dry_run: bool = False
 ) -> Picture | None:
-    """Return how it stands when all nodes are ready; None after a dry run. `remove` names who goes."""
+    """Return the cluster's state once all nodes are ready, or None after a dry run. `remove` names machines
+    to remove.
+    """
     provider, wish, say = deployment.provider, deployment.record.wish, deployment.say
     must_be_possible(wish)
     warnings = provider.check(wish)
@@ -100,7 +102,9 @@ def _going(deployment: Deployment, cluster: Cluster, there: Picture, before: Rec
 
 
 def _with_those_that_go(wish: Wish, there: Picture, going: Sequence[Machine]) -> Wish:
-    """Return the wish under which a provider deletes no machine of its own choice."""
+    """Return an interim desired state that still counts the machines to remove, so that the provider deletes none by
+    itself.
+    """
     if not going:
         return wish
     managers, workers = (max(wanted(wish, role), len(staying(there.members, role))) for role in Role)

@@ -1,4 +1,4 @@
-"""Which machines go, in which order they are upgraded, and when a manager can be spared (pure)."""
+"""Decide which machines to remove, in which order to upgrade them, and when a manager can be spared. Pure."""
 
 import heapq
 from collections import defaultdict
@@ -11,7 +11,7 @@ from pyswarm.deploy.machines.steps.picture import Member
 MANAGERS = (1, 3, 5, 7)
 WORKERS_MAX = 5000
 _LAG_MAX = 1000
-"""Entries of the leader's log that a manager of a busy cluster may be behind, and count as caught up."""
+"""How many log entries a manager of a busy cluster may lag behind the leader and still count as caught up."""
 
 
 def must_be_possible(wish: Wish) -> None:
@@ -29,17 +29,17 @@ def wanted(wish: Wish, role: Role) -> int:
 
 
 def staying(members: Sequence[Member], role: Role) -> list[Member]:
-    """Return those of a role that the provider is not taking away already."""
+    """Return the members of a role that the provider is not already terminating."""
     return [m for m in members if m.machine.role is role and m.machine.state is not MachineState.LEAVING]
 
 
 def surplus(members: Sequence[Member], wish: Wish) -> list[Member]:
-    """Return those that go so that the wished numbers stay."""
+    """Return the members to remove in order to reach the desired counts."""
     return [each for role in Role for each in _fewest_missed(staying(members, role), keep=wanted(wish, role))]
 
 
 def _fewest_missed(members: Sequence[Member], *, keep: int) -> list[Member]:
-    """First those that run nothing, so that an interrupted command chooses the same again; then by fullest zone."""
+    """Pick idle members first, so that an interrupted command picks the same ones again; then from the fullest zone."""
     idle = [each for each in reversed(members) if _is_idle(each)]
     going = sorted(idle, key=lambda each: each.is_ready)[: max(len(members) - keep, 0)]
     zones: dict[str, list[tuple[int, Member]]] = defaultdict(list)
@@ -66,17 +66,19 @@ def _leads(member: Member) -> bool:
 
 
 def is_manager(member: Member) -> bool:
-    """By its node where there is one: administrators promote and demote."""
+    """Use the node's role if there is a node: administrators may promote and demote."""
     return member.machine.role is Role.MANAGER if member.node is None else member.node.is_manager
 
 
 def in_turn(members: Sequence[Member]) -> list[Member]:
-    """Managers before workers; of them first one that is out of order anyway, and last the leader: one election."""
+    """Order managers before workers. Unhealthy managers come first, and the leader last so that there is only one
+    election.
+    """
     return sorted(members, key=lambda each: (not is_manager(each), each.is_ready, _leads(each)))
 
 
 def missing_managers(raft: Mapping[str, Any], *, but: str = "") -> list[str]:
-    """Return the managers in `raft status` that do not vote with a log that is up to date, but for one node."""
+    """Return the managers in `raft status` that are not up-to-date voters, ignoring the node `but`."""
     return [
         each["Hostname"] or each["NodeID"] for each in raft["Members"] if each["NodeID"] != but and not _votes(each)
     ]
@@ -91,6 +93,6 @@ def _votes(manager: Mapping[str, Any]) -> bool:
 
 
 def keeps_quorum_without(raft: Mapping[str, Any], node_id: str) -> bool:
-    """Whether the managers that are left once this one is taken out have a majority of theirs."""
+    """Return whether the remaining managers have a majority among themselves once this one is removed."""
     others = len([each for each in raft["Members"] if each["NodeID"] != node_id])
     return 2 * (others - len(missing_managers(raft, but=node_id))) > others

@@ -1,4 +1,4 @@
-"""Ask a deployment's cluster, and change it: `pyswarm …` through the shell of a manager that answers."""
+"""Query and change a deployment's cluster by running `pyswarm …` through the shell of a responsive manager."""
 
 from collections.abc import Collection, Mapping, Sequence
 from typing import Any
@@ -10,7 +10,7 @@ from pyswarm.deploy.machines.steps.picture import Picture, node_of, objects_in, 
 from pyswarm.proto.errors import SwarmError, Unreachable
 
 _NAMES_AT_ONCE = 1000
-"""The words of a remote command are one argument, of 128 KiB at most."""
+"""A remote command is passed as a single argument, which is limited to 128 KiB."""
 
 
 class Cluster:
@@ -20,7 +20,7 @@ class Cluster:
 
     @property
     def manager(self) -> Machine:
-        """The one that told the last picture."""
+        """The manager that answered the last `state` call."""
         assert self._answered is not None, "no manager has answered"
         return self._answered
 
@@ -58,7 +58,7 @@ class Cluster:
         return next(iter(objects_in(done.output)), None) if done.status == 0 else None
 
     def run(self, *arguments: str, timeout_seconds: float = COMMAND_SECONDS) -> str:
-        """Return the last line that the command prints on the manager of the last picture."""
+        """Run a command on the manager that last answered, and return its last line of output."""
         done = self.attempt(*arguments, timeout_seconds=timeout_seconds)
         return last_line(succeeded(done, f"{self.manager.id}: {' '.join(('pyswarm', *arguments))} has failed"))
 
@@ -70,7 +70,7 @@ class Cluster:
 
 
 def first_manager(deployment: Deployment, machines: Sequence[Machine]) -> Machine:
-    """Return a manager that knows of a leader; else any that lets us in."""
+    """Return a manager that knows a leader, or else any reachable manager."""
     reached: list[Machine] = []
     failure: SwarmError = DeployError("no manager's machine runs", remedy="`pyswarm deploy status` shows them.")
     for machine in machines:

@@ -1,4 +1,4 @@
-"""One deployment while a command works on it: its record, its provider, and whom to tell and ask."""
+"""A deployment while a command works on it: its record, its provider, and the callbacks to the user."""
 
 import time
 from collections.abc import Callable, Sequence
@@ -17,20 +17,20 @@ from pyswarm.proto.errors import SwarmError
 T = TypeVar("T")
 R = TypeVar("R")
 
-AGAIN = "Mend that, and run the same command again: it goes on."
+AGAIN = "Fix that and run the same command again: it resumes."
 _AT_ONCE = 8
-"""Logins; sshd, on a machine that all of them jump through, turns away those above ten."""
+"""Maximum concurrent logins. On a shared jump host, sshd rejects connections beyond ten."""
 
 
 @dataclass(frozen=True)
 class Manner:
-    """How a command deals with its user and with time."""
+    """A command's user interaction, timeout and clock."""
 
     say: Say
     confirm: Callable[[str], None]
     """Asks the question, and raises unless the answer is yes."""
     patience_seconds: float = 900.0
-    """How long nothing may get better before the command gives up."""
+    """How long the command waits without progress before it gives up."""
     now: Callable[[], float] = time.monotonic
     pause: Callable[[float], None] = time.sleep
 
@@ -62,14 +62,14 @@ def look(shell: Shell, machine: str) -> Facts:
 
 
 def succeeded(done: Done, failure: str, *, remedy: str = AGAIN) -> str:
-    """Return a command's output, or raise what it complained of."""
+    """Return a command's output, or raise with its error message."""
     if done.status:
         raise DeployError(f"{failure}: {done.complaint.removeprefix('Error: ')}", remedy=remedy)
     return done.output
 
 
 def on_each(things: Sequence[T], do: Callable[[T], R], *, at_once: int = _AT_ONCE) -> list[R]:
-    """Do it for all, side by side, and raise the failures together: who has ten machines mends them in one go."""
+    """Run `do` for all items in parallel, and raise all failures together, so that the user can fix them in one go."""
 
     def tried(thing: T) -> R | SwarmError:
         try:

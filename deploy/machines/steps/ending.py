@@ -1,4 +1,4 @@
-"""`down`: delete all of a deployment, and forget it only when the provider finds nothing left."""
+"""`down`: delete a whole deployment, and remove its record only when the provider reports no leftovers."""
 
 from pyswarm.deploy.machines import records
 from pyswarm.deploy.machines.port import DeployError

@@ -1,4 +1,4 @@
-"""What a machine says of itself through `scripts/look.sh`, and whether a package fits it (pure)."""
+"""Parse a machine's properties from the output of `scripts/look.sh`, and check whether a package fits it. Pure."""
 
 import json
 import re
@@ -16,7 +16,7 @@ class Facts:
     system: str = "Linux"
     processor: str = ""
     architecture: str = ""
-    """Debian's word for the processor; empty without apt."""
+    """Debian's name for the architecture; empty without apt."""
     pythons: tuple[str, ...] = ()
     kind: str = ""
     """How pyswarm is installed: deb, tarball, or neither."""
@@ -32,7 +32,7 @@ class Facts:
 
 
 def facts_of(output: str) -> Facts:
-    """Lines that a login's own scripts print are passed over."""
+    """Lines printed by the user's login scripts are ignored."""
     said = {key: value.strip() for key, _, value in (line.partition("=") for line in output.splitlines())}
     try:
         node = json.loads(said.get("node", '{"cluster_id": "", "role": ""}'))
@@ -58,7 +58,7 @@ def kind_of(artefact: Artefact) -> str:
 
 
 def must_fit(machine: str, facts: Facts, artefact: Artefact) -> None:
-    """Raise why the package cannot be installed there. Of a file that was renamed only its installer can tell."""
+    """Raise if the package cannot be installed there. A renamed package file can only be checked by its installer."""
     if facts.system != "Linux":
         raise DeployError(f"{machine} runs {facts.system or 'no known system'}", remedy="Nodes need Linux.")
     if artefact.is_deb and not facts.architecture:

@@ -1,4 +1,4 @@
-"""Install the package on machines and make them nodes, through their shells. A cloud's machines do it themselves."""
+"""Install the package on machines and make them nodes, through their shells. Cloud machines do this by themselves."""
 
 from collections.abc import Sequence
 
@@ -36,7 +36,7 @@ def form(deployment: Deployment, cluster: Cluster, machines: Sequence[Machine]) 
 
 
 def _must_be_one_cluster(deployment: Deployment, facts: dict[Machine, Facts]) -> None:
-    # An `up` may have been interrupted between the first manager's start and our note of it.
+    # An `up` may have been interrupted between starting the first manager and recording its cluster id.
     ours = deployment.record.cluster_id or next((each.cluster_id for each in facts.values() if each.cluster_id), "")
     if others := [machine.id for machine, each in facts.items() if each.cluster_id not in ("", ours)]:
         raise DeployError(
@@ -52,7 +52,7 @@ def _must_be_one_cluster(deployment: Deployment, facts: dict[Machine, Facts]) ->
 
 def _provide(deployment: Deployment, machine: Machine, facts: Facts, artefact: Artefact) -> None:
     if facts.has(artefact) or (facts.cluster_id and facts.kind):
-        # A node's package is `upgrade`'s to change. Without systemd nobody has started its daemons after a boot.
+        # Only `upgrade` changes a node's package. Without systemd, nothing has started its daemons after a boot.
         done = run_script(deployment.provider.shell(machine), "start", timeout_seconds=JOIN_SECONDS)
         succeeded(done, f"the daemons of {machine.id} do not start")
     else:

@@ -1,4 +1,4 @@
-"""How a deployment stands: its machines, each with its node, as provider and managers tell them (pure)."""
+"""The state of a deployment: its machines, each with its node, as the provider and the managers report them. Pure."""
 
 import json
 from collections.abc import Mapping, Sequence
@@ -17,7 +17,7 @@ class Node:
     availability: str = "active"
     is_manager: bool = False
     reachability: str = ""
-    """Empty until it is a member of the managers' consensus, and once it is none any more."""
+    """Empty while the node is not a member of the Raft group."""
     is_leader: bool = False
     version: str = ""
     troubles: tuple[str, ...] = ()
@@ -34,7 +34,7 @@ class Member:
 
     @property
     def lack(self) -> str:
-        """What keeps it from being ready."""
+        """Why it is not ready, or "" if it is."""
         if self.machine.state is not MachineState.RUNNING:
             return f"the machine is {self.machine.state}"
         if self.node is None:
@@ -52,14 +52,14 @@ class Picture:
     strays: tuple[Node, ...] = ()
     """Nodes on none of the deployment's machines."""
     silence: str = ""
-    """Why no manager has told of the nodes; then no member has one."""
+    """Why no manager could list the nodes. If this is set, no member has a node."""
 
 
 def picture_of(machines: Sequence[Machine], nodes: Sequence[Node], *, silence: str = "") -> Picture:
     # An address may have been a dead node's before: the one that is ready comes last, and wins.
     by_address = {node.address: node for node in sorted(nodes, key=lambda node: node.state == "ready") if node.address}
     ordered = sorted(machines, key=lambda machine: (machine.role, len(machine.id), machine.id))
-    # It may be the next machine's already, while one that was stopped is still listed.
+    # An address may already belong to a new machine while a stopped one is still listed.
     holder = {each.address: each.id for each in sorted(ordered, key=lambda each: each.state is MachineState.RUNNING)}
     members = tuple(
         Member(each, by_address.get(each.address) if holder[each.address] == each.id else None) for each in ordered
@@ -69,7 +69,7 @@ def picture_of(machines: Sequence[Machine], nodes: Sequence[Node], *, silence: s
 
 
 def objects_in(output: str) -> list[Any]:
-    """Return the objects that were printed one a line. Lines of a login's own scripts are passed over."""
+    """Parse one JSON object per line. Lines printed by the user's login scripts are ignored."""
     try:
         return [json.loads(line) for line in output.split("\n") if line.startswith('{"')]
     except (ValueError, RecursionError) as error:
@@ -79,7 +79,7 @@ def objects_in(output: str) -> list[Any]:
 
 
 def node_of(told: Mapping[str, Any]) -> Node:
-    """Read one of `node inspect`, whose keys are Docker's and stay."""
+    """Parse one object of `node inspect`, whose keys are Docker's and stable."""
     status, manager = told["Status"], told.get("ManagerStatus", {})
     return Node(
         id=told["ID"],

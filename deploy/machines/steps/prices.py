@@ -1,4 +1,4 @@
-"""A price as text (pure)."""
+"""Format a price as a table. Pure."""
 
 from pyswarm.cli.view.table import render_table
 from pyswarm.deploy.machines.port import HOURS_A_MONTH, Price

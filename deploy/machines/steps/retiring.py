@@ -1,4 +1,6 @@
-"""Take nodes out of the cluster before their machines go: drained, demoted one at a time, and forgotten."""
+"""Take nodes out of the cluster before their machines are deleted: drain them, demote them one at a time, and remove
+them.
+"""
 
 from collections.abc import Sequence
 
@@ -26,7 +28,7 @@ def retire(deployment: Deployment, cluster: Cluster, machines: Sequence[Machine]
 
     until(deployment, no_manager)
     nodes = [(each, each.node) for each in in_turn(members) if each.node]
-    # All at first, or tasks would move to the one that goes next.
+    # Drain all of them first, or tasks would move to the node that is removed next.
     for member, node in nodes:
         deployment.say(f"{member.machine.id}: draining")
         cluster.run("node", "update", "--availability", "drain", node.id)
@@ -64,7 +66,7 @@ def _demote(deployment: Deployment, cluster: Cluster, machine: Machine, node: No
 
 
 def _leave(deployment: Deployment, machine: Machine) -> None:
-    """It goes in any case: its certificate is void once its node is removed."""
+    """Ask the node to leave. A failure is only a warning: its certificate is void once its node is removed."""
     try:
         done = deployment.provider.shell(machine).run("pyswarm", "leave", "--force", timeout_seconds=_LEAVE_SECONDS)
         succeeded(done, f"{machine.id} has not left by itself")

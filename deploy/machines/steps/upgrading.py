@@ -1,7 +1,8 @@
-"""`upgrade`: the package on one manager after the other, then on the workers. Nothing is drained: containers run on.
+"""`upgrade`: install the package on one manager after another, then on the workers. Nothing is drained: containers keep
+running.
 
-A manager is restarted only while all others vote, and the next machine waits until this one is back. So a package that
-does not come up costs one node, and never the quorum.
+A manager is restarted only while all others vote, and the next machine waits until it is back. So a package that does
+not start costs one node, and never the quorum.
 """
 
 from collections.abc import Mapping, Sequence
@@ -36,7 +37,7 @@ def upgrade(
         say(f"Warning: {warning}")
     cluster = Cluster(deployment)
     picture = cluster.picture()
-    # The only manager may be down of the very package that is being replaced.
+    # The only manager may be down because of the package that is being replaced.
     if picture.silence and wish.managers > 1:
         raise no_answer(picture)
     if surplus(picture.members, wish):
@@ -66,7 +67,7 @@ def upgrade(
                 _renew(deployment, each.machine, artefact)
             # Also one that was upgraded just before an interruption.
             _until_back(deployment, cluster, [each], unlock_key=unlock_key)
-        # Only now: machines that come by themselves are not to be newer than their managers.
+        # Only now: machines that join by themselves must not be newer than their managers.
         if deployment.offer.forms_itself:
             deployment.provider.apply(deployment.record.wish)
         _workers(deployment, cluster, [each for each in members if not is_manager(each)], behind, workers_at_once)
@@ -79,7 +80,7 @@ def _workers(
     deployment: Deployment, cluster: Cluster, workers: Sequence[Member], behind: Sequence[Member], at_once: int
 ) -> None:
     waiting = {each.machine.id for each in behind}
-    # A package that has broken one worker does not get to the next by a second try.
+    # If the package has broken one worker, a retry must not spread it to the next.
     if doubtful := [each for each in workers if each.machine.id not in waiting and not each.is_ready]:
         _until_back(deployment, cluster, doubtful)
     workers = [each for each in workers if each.machine.id in waiting]
@@ -141,7 +142,7 @@ def _until_back(deployment: Deployment, cluster: Cluster, members: Sequence[Memb
     versions = {machine.id: deployment.facts(machine).version for machine in machines}
 
     def lacking() -> Lacks:
-        # The machine's own word first: the managers take a node for ready for a while after it has stopped.
+        # Check the machine itself first: the managers consider a node ready for a while after it has stopped.
         if lacks := {m.id: lack for m in machines if (lack := _own_lack(deployment, cluster, m, unlock_key))}:
             return lacks
         picture = cluster.picture()

@@ -1,4 +1,4 @@
-"""Wait for what only a command on another machine shows, as long as things get better; then show the logs."""
+"""Poll remote machines for a condition as long as there is progress. On timeout, show their logs."""
 
 from collections.abc import Callable, Collection, Mapping, Sequence
 
@@ -18,7 +18,7 @@ _LOGS_MAX = 2
 _LOG_LINES = 20
 
 Lacks = Mapping[str, str]
-"""What is waited for, mostly a machine's id, and why."""
+"""What is still being waited for, usually a machine's id, and why."""
 
 
 def until(deployment: Deployment, lacking: Callable[[], Lacks]) -> None:
@@ -28,7 +28,7 @@ def until(deployment: Deployment, lacking: Callable[[], Lacks]) -> None:
     pause = _FIRST_PAUSE_SECONDS
     while lacks := lacking():
         now = manner.now()
-        # Not at any change: machines that fail and are replaced would keep us here for ever.
+        # Not every change is progress: machines that fail and are replaced would keep this loop running forever.
         if fewest is None or len(lacks) < fewest:
             fewest, better_at = len(lacks), now
         if now - better_at >= manner.patience_seconds:
@@ -36,14 +36,14 @@ def until(deployment: Deployment, lacking: Callable[[], Lacks]) -> None:
         if now - told_at >= _TELL_EVERY_SECONDS:
             told_at = now
             manner.say(f"waiting for {'; '.join(line.splitlines()[0] for line in _lines(lacks))}")
-        # A look at thousands of nodes, or on a throttled machine, is work for a manager that has joins to see to.
+        # Listing thousands of nodes, or any on a throttled machine, loads a manager that is busy with joins.
         manner.pause(max(pause, min(now - looked_at, _TELL_EVERY_SECONDS)))
         looked_at = manner.now()
         pause = min(pause * 1.5, _PAUSE_SECONDS_MAX)
 
 
 def until_ready(deployment: Deployment, cluster: Cluster, wish: Wish, *, leaving: Collection[str] = ()) -> Picture:
-    """Return once as many nodes as wished are ready, without those of the machines that are `leaving`."""
+    """Return once the desired number of nodes are ready, not counting the machines in `leaving`."""
     picture = Picture(())
     told: set[str] = set()
 
@@ -86,7 +86,7 @@ def _given_up(deployment: Deployment, lacks: Lacks) -> DeployError:
 
 
 def log_of(deployment: Deployment, machine: Machine, *, lines: int) -> str:
-    """Return the end of its logs; of a machine that lets nobody in, what its provider has heard of it."""
+    """Return the end of a machine's logs, or its console output from the provider if logging in fails."""
     try:
         done = run_script(deployment.provider.shell(machine), "logs", str(lines))
         if done.status == 0 and done.output.strip():

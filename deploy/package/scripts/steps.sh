@@ -60,7 +60,7 @@ is_under_systemd() {
 # The files are in place, and to fail would only keep apt from installing anything else.
 did_not_start() { say "pyswarmd is installed and has not started. See: pyswarmd --validate; journalctl -u pyswarmd"; }
 
-# Nobody would look after containers that ran on: they end as when the machine goes down.
+# Containers would be left unmanaged, so stop them as in a shutdown.
 end_everything() {
   if [ -d /run/pyswarm ]; then
     [ -e "$state/node.json" ] && say "this node stays listed in its cluster, if it has one. There: pyswarm node rm"
@@ -91,7 +91,7 @@ mounts_below() { findmnt --raw --noheadings --output TARGET | while read -r at; 
   case $at in "$1"/*) printf '%s\n' "$at" ;; esac
 done; }
 
-# What is mounted below a folder is somebody's data, or another machine's: to delete through it must not happen.
+# A mount below a folder holds user data, or another machine's. Never delete through it.
 is_unmounted() {
   mounts_below "$1" | sort -r | while read -r at; do umount --lazy "$at" || true; done
   [ -z "$(mounts_below "$1")" ] || { say "$1 stays, as something is mounted below it. See: findmnt"; return 1; }

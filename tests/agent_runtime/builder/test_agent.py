@@ -1,4 +1,4 @@
-"""The socket that leads to the caller's ssh agent."""
+"""SSH agent forwarding from the client to a build step."""
 
 import asyncio
 import os

@@ -1,4 +1,4 @@
-"""Where the commands take a context from and put a result, and whose login opens a registry."""
+"""The build commands: context inputs, result outputs, and which registry login is used."""
 
 import asyncio
 import io

@@ -1,4 +1,4 @@
-"""Builds, commits and imports on a real runtime: what is in the images, what is done again, and what is left."""
+"""Builds, commits and imports on a real runtime: image contents, caching and cleanup."""
 
 import asyncio
 import hashlib
@@ -24,7 +24,7 @@ pytestmark = [pytest.mark.kernel, pytest.mark.asyncio(loop_scope="module")]
 
 
 async def layers_of(node: BuildHost, image: str) -> list[dict[str, tarfile.TarInfo]]:
-    """As `save` gives them, which hashes each."""
+    """Return an image's layers through `save`, which verifies each one's digest."""
     pieces = node.stub.SaveImages(runtime_pb2.SaveImagesRequest(references=[image]))
     found = []
     with tarfile.open(fileobj=io.BytesIO(b"".join([piece.data async for piece in pieces]))) as saved:

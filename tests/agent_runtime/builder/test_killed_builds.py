@@ -1,6 +1,6 @@
-"""A runtime that is killed in a build, a commit or a prune leaves nothing half, and its cache tells no lies.
+"""A runtime killed during a build, a commit or a prune leaves no partial state, and its cache stays correct.
 
-`make kills-build` goes through every step that changes anything; here it is killed at a few.
+`make kills-build` kills it at every step that changes anything; here it is killed at a few.
 """
 
 import asyncio
@@ -47,7 +47,7 @@ async def work(node: BuildHost, context: Path, number: int) -> None:
 
 
 async def look(node: BuildHost, context: Path, number: int) -> None:
-    """Check what a daemon has left that was killed in this `work`; leave the node as before any."""
+    """Check the state left by a daemon that was killed in this `work`, and reset the node."""
     async with asyncio.timeout(PATIENCE_SECONDS):
         while node.halves():
             await node.stub.GetVersion(runtime_pb2.GetVersionRequest())

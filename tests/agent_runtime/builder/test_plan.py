@@ -1,4 +1,4 @@
-"""What a build is to do, what is refused before it begins, what its keys depend on, and what of the cache goes."""
+"""Build planning: plans, early rejections, cache keys and cache eviction."""
 
 from contextlib import suppress
 from functools import partial

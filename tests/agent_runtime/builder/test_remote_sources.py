@@ -1,4 +1,4 @@
-"""Files from git servers and the web that want a login: it opens them, and is kept nowhere."""
+"""Git and HTTP sources that require a login: the login works, and is stored nowhere."""
 
 import asyncio
 import subprocess

@@ -1,4 +1,4 @@
-"""Old images leave a full disk by themselves, and none that is needed or could not be had again."""
+"""Image garbage collection removes old images from a full disk, but none that is needed or cannot be fetched again."""
 
 import time
 from collections.abc import AsyncIterator

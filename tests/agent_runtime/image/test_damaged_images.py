@@ -1,4 +1,4 @@
-"""Images of which the disk has damaged or lost something."""
+"""Images whose files on disk are corrupt or missing."""
 
 import os
 from collections.abc import AsyncIterator, Callable
@@ -18,7 +18,7 @@ TWO = make_image(COMMON, layer_tar(entry("two", b"two")))
 
 
 def ignore(_: pb.PullProgress) -> None:
-    """Take progress nobody looks at."""
+    """Discard progress reports."""
 
 
 def unused(_: str) -> bool:

@@ -1,4 +1,4 @@
-"""Layers on disk: what they keep, what they hide, and that none of them reaches outside."""
+"""Layer extraction: preserved metadata, whiteouts, and confinement to the layer's directory."""
 
 import gzip
 import io
@@ -106,7 +106,7 @@ def test_nothing_is_written_outside(layer: Path, members: list[Member], written:
 
 
 def test_a_mode_is_never_changed_through_a_link(layer: Path) -> None:
-    # A container into which files are copied may put one in place of what was made a moment ago.
+    # A container that files are copied into may replace a newly created file with a symlink.
     (layer / "made").symlink_to("../outside")
     before = (layer.parent / "outside").stat().st_mode
     descriptor = os.open(layer, os.O_PATH)

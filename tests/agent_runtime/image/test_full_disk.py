@@ -22,7 +22,7 @@ UNPACKED_TOO_LARGE = make_image(layer_tar(entry("first", os.urandom(200_000))), 
 
 
 def ignore(_: pb.PullProgress) -> None:
-    """Take progress nobody looks at."""
+    """Discard progress reports."""
 
 
 async def chunks(data: bytes) -> AsyncIterator[bytes]:
