@@ -1,4 +1,4 @@
-"""What a node is told, and what it may say."""
+"""The assignments that a node is sent, and the status reports that it may make."""
 
 import msgspec
 import pytest
@@ -156,7 +156,9 @@ def test_reports_that_change_nothing(report, why):
 
 
 def test_what_a_node_says_of_a_task_is_kept_short():
-    """Managers write it again with each change of the task: one that did not fit an entry would end every leader."""
+    """Managers rewrite it with each change of the task, so one too large for a Raft entry would bring down every
+    leader.
+    """
     task = a_task("t", service=WEB, node="n1", state=TaskState.STARTING)
     long = "x" * 1_000_000
     status = TaskStatus(state=TaskState.FAILED, message=long, err=long, container_status=ContainerStatus(long))

@@ -1,4 +1,4 @@
-"""What a node says of its data path is handed to other nodes: only what is well formed is kept."""
+"""A node's reported data path is passed to other nodes, so only well-formed values are stored."""
 
 from base64 import b64encode
 

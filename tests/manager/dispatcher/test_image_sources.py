@@ -1,4 +1,4 @@
-"""Whom nodes are told to ask for an image, and what they are told to keep."""
+"""From which peers nodes fetch an image, and which images they must retain."""
 
 from collections import Counter
 from types import SimpleNamespace

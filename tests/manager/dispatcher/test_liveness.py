@@ -1,4 +1,4 @@
-"""How much silence is borne: a dead node is found in seconds, a blip or a slow node is not taken for death."""
+"""Heartbeat timeouts: a dead node is detected in seconds, and a blip or a slow node is not mistaken for one."""
 
 import pytest
 from hypothesis import given
@@ -17,7 +17,7 @@ from pyswarm.proto.silence import (
 
 
 def even(table: Liveness, node_id: str = "n1", *, beats: int = 10) -> float:
-    """Let a node beat on time; return the moment of its last beat."""
+    """Send a node's heartbeats on time; return the time of the last one."""
     table.register(node_id, "s1", now=0.0)
     now = 0.0
     for _ in range(beats):
@@ -165,7 +165,7 @@ def test_whatever_happened_a_node_expires_exactly_at_its_own_deadline(steps: lis
         elif action == "expect":
             table.expect([node_id], now=now)
         else:
-            # Each node judged by itself, without the queue that spares looking at all of them.
+            # Each node is checked individually, without the heap that avoids checking all of them.
             late = sorted(id for id, heard in table._heard.items() if table._deadline(heard) <= now)
             assert table.expired(now=now) == late
         earliest = min((table._deadline(heard) for heard in table._heard.values()), default=None)

@@ -1,4 +1,4 @@
-"""What nodes are told of networks and of the mesh as the store changes, put together as a node does."""
+"""The network and mesh updates that nodes are sent as the store changes, applied as a node applies them."""
 
 import random
 from collections.abc import Collection
@@ -39,7 +39,7 @@ def placed(id: str, service: Service, node: str, *addresses: str, **of_task: obj
 
 
 class Cluster:
-    """A store, a leader's table of it, and nodes that hear of it when they are asked to."""
+    """A store, the leader's table of it, and nodes that receive updates on request."""
 
     def __init__(self, *objects: Object) -> None:
         revisions = [a_revision(each) for each in objects if isinstance(each, Service)]
@@ -337,7 +337,9 @@ def any_other(rng: random.Random, seen: Snapshot) -> list[Object]:
 
 @pytest.mark.parametrize("seed", range(12))
 def test_a_view_and_its_differences_in_any_split_are_the_whole_view(seed: int, monkeypatch: pytest.MonkeyPatch):
-    """Also when objects go in an order that managers never write, and with nobody told that was not woken."""
+    """Also when objects are deleted in an order that managers never write, and when only woken nodes are
+    sent updates.
+    """
     rng = random.Random(seed)
     monkeypatch.setattr(topic, "ENTRIES_IN_A_PIECE", rng.choice([1, 3, 200]))
     monkeypatch.setattr(topic, "CHANGES_KEPT_MIN", rng.choice([0, 64]))

@@ -1,4 +1,4 @@
-"""No two nodes have one number, and that of a node that was removed rests."""
+"""Node numbers are unique, and a removed node's number is not reused soon."""
 
 import pytest
 from lib.builders import a_cluster, a_node

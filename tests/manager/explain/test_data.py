@@ -1,4 +1,4 @@
-"""What `pyswarm why` says of tasks that wait for the node which has their volumes."""
+"""What `pyswarm why` reports for tasks that wait for the node that has their volumes."""
 
 from lib.builders import a_service_spec
 from lib.world import World

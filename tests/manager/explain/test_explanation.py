@@ -1,4 +1,4 @@
-"""What `pyswarm why` says of tasks, services and nodes: verdicts by group of nodes, causes, remedies."""
+"""What `pyswarm why` reports for tasks, services and nodes: verdicts by group of nodes, causes, remedies."""
 
 from datetime import UTC, datetime
 
@@ -241,7 +241,7 @@ def test_a_schedule_tells_when_it_runs_and_why_it_did_not():
 
 
 def test_what_was_just_corrected_is_no_advice():
-    """The task waits for what its service wished before; that is corrected, and another thing still is to be."""
+    """The task waits because of its service's earlier spec. That is corrected, but another problem remains."""
     before = a_service("web", constraints=("node.labels.disk==ssd",))
     now = a_service("web", reserve_memory_bytes=64 * GIB, spec_version=2)
     task = a_task("t1", service=before, state=TaskState.PENDING, err="no suitable node (constraints)")

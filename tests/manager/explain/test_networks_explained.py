@@ -1,4 +1,4 @@
-"""What `pyswarm why` and a plan say of networks."""
+"""What `pyswarm why` and a plan report about networks."""
 
 from lib.builders import a_node, a_service_spec
 from lib.world import World

@@ -1,4 +1,4 @@
-"""What `stack plan` foresees is what then happens, and foreseeing changes nothing."""
+"""What `stack plan` predicts is what then happens, and predicting changes nothing."""
 
 from collections import Counter
 
@@ -128,7 +128,7 @@ def _starts(found: Forecast) -> list[Placed]:
 def _happened(
     world: World, plan: Plan, told: dict[str, Forecast]
 ) -> tuple[dict[str, Counter[tuple[int, str]]], dict[str, int]]:
-    """Carry the plan out; return (slot, node) of what runs anew, and how many run on, of each service foreseen."""
+    """Carry out the plan; for each forecast service return (slot, node) of the new tasks, and how many keep running."""
     before = {t.id for t in world.seen.tasks() if t.is_live}
     world.apply(plan.changes)
     world.settle()

@@ -1,4 +1,4 @@
-"""Long decisions leave the event loop to others; short ones cost no thread."""
+"""Long decisions run in a thread and leave the event loop free; short ones run inline."""
 
 import asyncio
 import threading

@@ -1,4 +1,4 @@
-"""Where commits point the leader's loop, and what that costs."""
+"""Which services and nodes a commit marks as dirty, and what that costs."""
 
 from collections.abc import Iterator
 
@@ -19,7 +19,7 @@ SPREAD = a_service("spread", move=MoveConfig(rebalances=True))
 
 
 class WithoutServices(Snapshot):
-    """A view of so many services that nobody should walk over them."""
+    """A snapshot that fails the test if its services are scanned."""
 
     __slots__ = ()
 

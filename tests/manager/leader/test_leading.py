@@ -47,7 +47,7 @@ class SharedEntry(SingleNodeConsensus):
 
 
 class Led:
-    """A store, and managers that lead on it when told."""
+    """A store, and managers that lead on it on demand."""
 
     def __init__(self) -> None:
         self.store = Store()
@@ -163,7 +163,7 @@ async def test_a_task_placed_in_the_entry_of_a_part_of_the_decision_stays_with_i
 
 
 async def test_no_slot_is_given_up_because_half_of_a_decision_was_written(led: Led):
-    """A task that was told to stop and has no successor is how it is known that its slot wants none."""
+    """A task that was shut down and has no successor means that its slot was given up."""
     replicas = CHANGES_PER_PART - 1
     web = a_service("web", replicas=replicas, version=0)
     await led.create(web)

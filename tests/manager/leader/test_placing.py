@@ -1,4 +1,4 @@
-"""The scheduler on a store that changes under it: what waits is placed, and the table of nodes stays true."""
+"""The scheduler loop on a changing store: pending tasks are placed, and the node table stays correct."""
 
 import asyncio
 from collections.abc import AsyncIterator, Callable
@@ -67,7 +67,7 @@ def waiting(id: str, service: Service = WEB, **more: object) -> Task:
 
 @pytest.fixture
 async def unled() -> Placed:
-    """Nobody places anything yet."""
+    """A store on which no scheduler runs yet."""
     placed = Placed()
     objects = [a_cluster(version=0), WEB, a_revision(WEB, version=0), BIG, a_revision(BIG, version=0)]
     await placed.write(*map(Create, objects))
@@ -107,7 +107,7 @@ async def test_more_tasks_than_one_round_takes_are_all_placed(placed: Placed, mo
 
 
 async def test_what_goes_to_one_node_is_written_side_by_side(placed: Placed, monkeypatch: pytest.MonkeyPatch):
-    """So that an entry concerns few nodes, and each of them is told once and not many times."""
+    """So that an entry concerns few nodes, and each of them gets one message rather than many."""
     monkeypatch.setattr(module, "TASKS_IN_A_TURN", 3)
     await placed.write(*(Create(a_node(f"n{n}", version=0)) for n in range(4)))
     tasks = [waiting(f"t{slot:02}", slot=slot) for slot in range(12)]
@@ -255,7 +255,7 @@ def _follow(script: list[tuple[str, int, object, int]]) -> None:
             node_id = f"n{where}" if state is not TaskState.PENDING else ""
             fresh = a_task(f"t{number}", service=service, slot=number, node=node_id, state=state, since=where)  # type: ignore[arg-type]
             if service is PIECES and node_id:
-                # Which pieces a task has is decided once, with its node.
+                # A task's generic resources are decided once, with its node.
                 stays = task is not None and task.node_id == node_id
                 pieces = task.assigned_generic if stays else (GenericResource("gpu", name=f"g{where}"),)  # type: ignore[union-attr]
                 fresh = replace(fresh, assigned_generic=pieces)

@@ -1,4 +1,4 @@
-"""How nodes get the role their spec says: in which order, and never at the cost of the quorum."""
+"""Promotion and demotion of nodes: in which order, and never at the cost of the quorum."""
 
 import asyncio
 from collections.abc import AsyncIterator, Callable
@@ -37,7 +37,7 @@ def with_wish(node: Node, role: Role) -> Node:
 
 
 class Consensus(SingleNodeConsensus):
-    """Writes go on while it is stuck; nobody leaves."""
+    """Writes go on while it is stuck; no member leaves."""
 
     is_stuck = False
     never_gone = ""
@@ -152,7 +152,7 @@ def test_promotions_come_before_demotions():
 
 
 async def test_two_demotions_at_once_leave_a_manager():
-    """Each is allowed as things are; the one that is written later has to be judged anew."""
+    """Each is allowed on its own; the one that is written later has to be validated again."""
     store = Store()
     consensus = SingleNodeConsensus(store)
     writer = Writer(consensus, store, clock=SYSTEM_CLOCK, entropy=SYSTEM_ENTROPY)

@@ -1,4 +1,4 @@
-"""Nobody who has room waits, whatever made the room, though not everybody is asked each time."""
+"""No task that would fit stays pending, whatever freed the capacity, though not all are retried each time."""
 
 from typing import Any
 

@@ -1,4 +1,4 @@
-"""Running tasks that break a wish of later are told of, and a forced update mends it."""
+"""Running tasks that violate a later placement rule are reported, and a forced update fixes them."""
 
 from typing import Any
 
@@ -11,7 +11,7 @@ from pyswarm.manager.orchestrator.breaches import breaches
 
 
 def world_with(*names: str, **wish: Any) -> World:
-    """Return four tasks of `web` and two of each of `names` on two nodes, and `web` changed to a wish."""
+    """Return four tasks of `web` and two of each of `names` on two nodes, after changing the placement of `web`."""
     world = World(nodes=0)
     for n in (1, 2):
         world.join(a_node(f"n{n}", labels={"rack": f"r{n}"}))

@@ -1,4 +1,4 @@
-"""The images that a cluster keeps, and their keepers."""
+"""Images stored in the cluster, and the nodes that hold them."""
 
 import pytest
 from lib.builders import a_cluster, a_node, a_service, a_service_spec

@@ -371,6 +371,6 @@ def test_whatever_happens_each_slot_runs_once_in_the_end(story):
     assert mode is not None
     assert len(slots(world)) == len(set(slots(world))) == mode.replicas
     assert all(t.node_id not in drained for t in world.running("web"))
-    # By image, not by version: a spec that says again what a task runs already restarts nothing.
+    # By image, not by version: a spec that repeats what a task already runs restarts nothing.
     images = {world.seen.revision_of(t).task_template.container_spec.image for t in world.running("web")}
     assert images <= {world.service("web").spec.task_template.container_spec.image}

@@ -1,4 +1,4 @@
-"""What one corrects is corrected: a task that waits goes by what its service wishes at present."""
+"""A pending task follows its service's current placement, so a correction takes effect at once."""
 
 from typing import Any
 

@@ -1,4 +1,6 @@
-"""Scheduled jobs: each moment is dealt with once, whoever leads; runs are remembered no longer than they shall be."""
+"""Scheduled jobs: each scheduled time is handled once under any leader, and runs are retained only up to
+their limits.
+"""
 
 from collections import Counter
 from datetime import datetime
@@ -27,7 +29,7 @@ def backup(schedule: CronSchedule = EVERY_MINUTE, **more: object) -> ServiceSpec
 
 
 def until(world: World, moment: float) -> None:
-    """Let the world go on until its clock has reached a moment."""
+    """Run the world until its clock has reached a time."""
     while world.clock.now() < moment:
         before = world.clock.now()
         if world.round(not_after=moment) is None or world.clock.now() == before:
@@ -35,7 +37,7 @@ def until(world: World, moment: float) -> None:
 
 
 def scheduled(schedule: CronSchedule = EVERY_MINUTE, **more: object) -> tuple[World, float]:
-    """A world with the job, and the schedule's next moment."""
+    """A world with the job, and the next scheduled time."""
     world = World(nodes=2)
     world.create(backup(schedule, **more))
     world.round()
@@ -46,7 +48,7 @@ def runs(service: Service) -> list[JobStatus]:
     return [run for run in (*service.runs, service.job_status) if run.iteration]
 
 
-# -- moments
+# -- scheduled times
 
 
 def test_nothing_runs_before_the_first_moment_and_then_one_run_a_moment():
@@ -95,7 +97,7 @@ def test_two_leaders_that_decide_on_one_view_can_only_begin_one_run():
 
 def test_a_missed_moment_is_made_up_for_within_the_window_and_only_the_last_one():
     world, first = scheduled(CronSchedule("* * * * *", missed_run_window_seconds=100))
-    world.clock.advance(first + 5 * MINUTE + 30 - world.clock.now())  # nobody led
+    world.clock.advance(first + 5 * MINUTE + 30 - world.clock.now())  # there was no leader
     world.round()
     world.round()
     assert [run.scheduled_at for run in runs(world.service("backup"))] == [first + 5 * MINUTE]
@@ -171,7 +173,7 @@ def test_failed_runs_are_remembered_apart_from_completed_ones():
     assert all("non-zero exit" in run.message for run in runs(world.service("backup")))
 
 
-# -- what people change
+# -- changes by the user
 
 
 def test_a_change_of_the_job_runs_nothing_and_counts_from_the_next_moment():
@@ -334,7 +336,7 @@ def test_no_moment_ever_has_two_runs_and_forbid_never_two_active_ones(script, po
     world.after_round.append(check)
     for what, seconds in script:
         if what == "gap":
-            world.clock.advance(seconds)  # nobody leads
+            world.clock.advance(seconds)  # there is no leader
         elif what == "force":
             forced.append(seconds)
             spec = world.service("backup").spec

@@ -95,7 +95,7 @@ def test_a_failed_task_is_run_again_after_its_delay_until_its_attempts_are_used_
 
 @pytest.mark.parametrize("job", [sums(1, 1), everywhere()], ids=["replicated", "global"])
 def test_a_job_that_was_given_up_stays_so_when_its_window_for_restarts_is_over(job: ServiceSpec):
-    """Whoever looks at it later, as every new leader does, must not run it again."""
+    """A later reconciliation, as by every new leader, must not run it again."""
     policy = RestartPolicy(delay_seconds=1, max_attempts=2, window_seconds=60)
     spec = replace(job, task_template=replace(job.task_template, restart_policy=policy))
     world = World(nodes=1)

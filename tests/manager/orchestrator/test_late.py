@@ -1,4 +1,4 @@
-"""A decision that took its time: what others have changed meanwhile is left out of it, and nothing else."""
+"""Revalidating a slow decision drops what others have changed meanwhile, and nothing else."""
 
 import pytest
 from lib.builders import a_cluster, a_node, a_revision, a_service, a_task

@@ -224,7 +224,7 @@ def test_without_being_asked_a_service_stays_where_it_is():
 def test_a_move_that_does_not_succeed_is_given_up_and_the_task_stays():
     world = settled(a_service_spec(replicas=4), nodes=1)
     world.join(a_node("n9", version=0))
-    world.dead.add("n9")  # its agent does nothing, and nobody notices
+    world.dead.add("n9")  # its agent does nothing, and that goes unnoticed
     even_out(world)
     began = world.clock.now()
     world.settle()
@@ -250,7 +250,7 @@ def test_the_number_of_moves_is_the_least_that_makes_a_service_even(there: list[
     world = World(nodes=len(there))
     spec = a_service_spec(replicas=sum(there))
     world.create(spec)
-    # Put them where the example wants them, whatever the scheduler would say.
+    # Put them where the example wants them, regardless of the scheduler.
     world._decide(world.service("web").id)
     homes = [f"n{n + 1}" for n, count in enumerate(there) for _ in range(count)]
     for task, home in zip(world.tasks("web"), homes, strict=True):
@@ -366,7 +366,7 @@ def test_what_matters_more_stays_on_a_node_that_shrinks(priority: int):
 
 
 class OwnNodesOnly(Snapshot):
-    """A view of so many nodes that nobody should walk over them for one service."""
+    """A snapshot that fails the test if all its nodes are scanned for one service."""
 
     __slots__ = ()
 

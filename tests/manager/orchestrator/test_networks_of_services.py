@@ -1,4 +1,4 @@
-"""Services on networks: virtual addresses, updates and rollbacks, connecting by hand, and when a network may go."""
+"""Services on networks: virtual IPs, updates and rollbacks, `network connect`, and when a network may be removed."""
 
 from typing import Any
 

@@ -47,7 +47,7 @@ def test_a_removed_nodes_tasks_and_certificate_go_in_the_plan_that_removes_it():
         "t1": TaskState.ORPHANED, "t2": TaskState.COMPLETE, "t3": TaskState.RUNNING,
     }  # fmt: skip
     assert after.cluster is not None
-    # A certificate issued a moment ago must not get in on its last day either.
+    # A certificate that was just issued must not be accepted on its last day either.
     assert after.cluster.blacklist["n1"] > NOW + cluster.spec.node_cert_expiry_seconds
 
 

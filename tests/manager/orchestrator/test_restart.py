@@ -60,7 +60,7 @@ def test_a_delay_longer_than_the_limit_stays_what_it_is():
 
 
 def test_a_new_leader_goes_on_with_a_delay_that_has_begun():
-    """Swarm mistake 23: it is counted from the death, not from when somebody looked."""
+    """Swarm mistake 23: it is counted from the death, not from when the leader noticed it."""
     task = dead(1, at=1000.0)
     assert after_death(slot_of(1, (task,)), task, RestartPolicy(), now=1003.0).start_after == 1005.0
     assert after_death(slot_of(1, (task,)), task, RestartPolicy(), now=1009.0).start_after == 1009.0

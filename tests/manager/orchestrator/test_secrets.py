@@ -1,4 +1,4 @@
-"""Secrets and configs: their names, their uses, and that what they hold never changes."""
+"""Secrets and configs: their names, their uses, and that their data is immutable."""
 
 from collections.abc import Iterator
 
@@ -56,7 +56,7 @@ def using(*references: SecretReference | ConfigReference, name: str = "web", **m
 
 
 class NoWalk(Snapshot):
-    """A view of so many objects that nobody may walk over them."""
+    """A snapshot that fails the test if its objects are scanned."""
 
     def secrets(self) -> Iterator[Secret]:
         raise AssertionError("every secret was looked at")

@@ -1,4 +1,4 @@
-"""A table of slots that is changed task by task equals one that is made anew."""
+"""A table of slots that is changed task by task equals a rebuilt one."""
 
 from hypothesis import given
 from hypothesis import strategies as st

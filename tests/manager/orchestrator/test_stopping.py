@@ -22,7 +22,7 @@ def web(image: str = "web:1") -> ServiceSpec:
 
 
 def hung_world() -> tuple[World, str]:
-    """One task runs on a node that is up, as far as anybody can tell, and stops nothing."""
+    """One task runs on a node that appears to be up, but stops nothing."""
     world = World(nodes=2)
     world.create(web())
     world.settle()
@@ -81,7 +81,7 @@ def test_a_task_that_was_scaled_away_is_forgotten_only_when_it_has_stopped():
 
 
 def test_what_a_removed_service_left_on_a_node_that_never_came_back_is_forgotten_after_a_day():
-    """Nothing is written meanwhile: the moment itself has to bring somebody to look."""
+    """Nothing is written meanwhile, so a timer has to trigger the recheck."""
     world, node = hung_world()
     world.kill(node)
     service = world.service("web")

@@ -39,7 +39,7 @@ STORY = st.lists(
 
 
 class Watched:
-    """A world that is looked at after every round."""
+    """A world whose invariants are checked after every round."""
 
     def __init__(self, config: UpdateConfig) -> None:
         self.config = config
@@ -63,7 +63,7 @@ class Watched:
     def never_too_many(self, world: World) -> None:
         """In a slot at most one task is wanted; with start-first two while the one replaces the other."""
         most = 2 if self.config.order is UpdateOrder.START_FIRST else 1
-        # A task on a dead node may say RUNNING for ever: nobody can correct it.
+        # A task on a dead node may stay RUNNING forever, because no agent can correct it.
         alive = [t for t in world.tasks("web") if t.node_id not in world.dead]
         runs = Counter(t.slot for t in alive if TaskState.STARTING <= t.state <= TaskState.RUNNING)
         wanted = Counter(t.slot for t in world.tasks("web") if t.is_live and t.desired_state is TaskState.RUNNING)

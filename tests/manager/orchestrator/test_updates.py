@@ -326,7 +326,7 @@ def test_a_manual_rollback_goes_back_and_forth():
         assert len(world.running("web")) == 2
 
 
-# -- start-first without room
+# -- start-first without capacity
 
 
 def crowded(**of_spec: object) -> ServiceSpec:
@@ -400,7 +400,7 @@ def test_what_a_canary_step_of_ten_means(step: str, slots: int):
     assert slots_of_step(step, 10) == slots
 
 
-# -- held by people
+# -- paused by the user
 
 
 def hold(world: World, *, resume: bool) -> None:

@@ -1,4 +1,4 @@
-"""New versions of secrets and configs: services roll over to them, and old ones go when nobody needs them any more."""
+"""Rotation of secrets and configs: services roll over to the new version, and unused old ones are removed."""
 
 import pytest
 from lib.builders import a_service_spec

@@ -1,4 +1,4 @@
-"""A task goes only to a node that allows what it asks for; who deploys it is told where that is."""
+"""A task goes only to a node whose policy allows its privileges, and the deploying user is shown where that is."""
 
 from typing import Any
 

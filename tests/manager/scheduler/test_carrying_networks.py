@@ -1,4 +1,4 @@
-"""A task with networks goes only to a node that can carry them, and says what the others lack."""
+"""A task with networks goes only to a node that supports them, and reports what the others lack."""
 
 from typing import Any
 

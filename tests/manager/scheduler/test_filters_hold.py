@@ -1,4 +1,4 @@
-"""Whatever waits and whatever is there: no task is ever put where a filter refuses it, judged by a naive oracle."""
+"""In any cluster state, no task is placed where a filter rejects it, as checked by a naive oracle."""
 
 from collections import Counter
 
@@ -83,7 +83,7 @@ def test_no_task_is_put_where_a_filter_refuses_it(drawn, node_facts, running):
             node = seen.node(task.node_id)
             assert node is not None
             _check(seen, task, node, fresh)
-    # A service may make room for one that wants to be near to it, and an explanation change: no more often than that.
+    # A placed service may let in one with an affinity for it, and an explanation may change: no more often than that.
     raise AssertionError("the scheduler does not come to rest")
 
 

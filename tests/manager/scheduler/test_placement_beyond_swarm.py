@@ -1,4 +1,4 @@
-"""Affinities, bin packing, priorities, processes and generic resources: who goes where, and in what words not."""
+"""Affinities, bin packing, priorities, processes and generic resources: where tasks go, and why others wait."""
 
 from collections import Counter
 from collections.abc import Mapping

@@ -1,4 +1,4 @@
-"""The best leaf is the one that a look at all of them would find."""
+"""The best leaf is the one that a scan of all of them would find."""
 
 from collections import Counter
 

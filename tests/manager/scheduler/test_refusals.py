@@ -1,4 +1,4 @@
-"""What is found out once for many tasks is what a look at every node would say about each of them."""
+"""A cached rejection equals what checking every node would yield for each task."""
 
 from collections import Counter
 from typing import Any

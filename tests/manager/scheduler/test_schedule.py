@@ -1,4 +1,4 @@
-"""Choosing nodes: what refuses a node, what ranks it, and what a task is told that fits nowhere."""
+"""Choosing nodes: filters, ranking, and the message for a task that fits nowhere."""
 
 import random
 from collections import Counter

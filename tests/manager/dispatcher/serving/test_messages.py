@@ -1,4 +1,4 @@
-"""What a node is to hold as messages: agents of this version and older ones are told the same, each in its way."""
+"""Assignment messages: current and older agents are sent the same content, each in its own format."""
 
 import pytest
 from lib.builders import a_revision, a_service, a_task

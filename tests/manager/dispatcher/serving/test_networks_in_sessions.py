@@ -1,6 +1,6 @@
-"""What agents hear of networks on their sessions, when their tasks are told to stop, and what is written of them.
+"""Network updates in agent sessions, when tasks are stopped, and what is stored of nodes' data paths.
 
-On a virtual clock, within the grace of nodes that send no heartbeat.
+On a virtual clock, within the grace period of nodes that send no heartbeat.
 """
 
 import asyncio
@@ -47,7 +47,7 @@ def a_leader(*objects: Object) -> AbstractAsyncContextManager[Leader]:
 
 
 class Agent:
-    """Puts together what it is told, and sends a receipt when it is asked to."""
+    """Applies the updates that it is sent, and sends a receipt on request."""
 
     line: Line
 
@@ -101,7 +101,7 @@ def stored(leader: Leader, node_id: str) -> Node:
     return node
 
 
-# -- what is told
+# -- what is sent
 
 
 @on_a_virtual_clock
@@ -170,7 +170,7 @@ async def test_a_dispatcher_that_has_lost_track_of_the_store_tells_views_whole()
         assert agent.views == views_due(leader.store.view, "n1")
 
 
-# -- when a task is told to stop
+# -- when a task is stopped
 
 
 @on_a_virtual_clock

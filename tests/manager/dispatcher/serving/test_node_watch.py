@@ -1,4 +1,4 @@
-"""What becomes of nodes that fall silent, whatever happens to the leader meanwhile."""
+"""Nodes whose heartbeats time out are marked DOWN, whatever happens to the leader meanwhile."""
 
 import asyncio
 from collections.abc import AsyncIterator, Callable
@@ -24,7 +24,7 @@ from pyswarm.proto.silence import LATE_SECONDS, OUTAGE_RETURN_SECONDS
 
 
 class Clock:
-    """Stands still but for `seconds`; its loop must be told to look."""
+    """Advances only through `seconds`; the loop must be woken to notice."""
 
     def __init__(self) -> None:
         self.seconds = 0.0
@@ -190,7 +190,7 @@ async def test_after_an_outage_nodes_are_unknown_until_they_open_a_session_and_s
 
 
 async def test_a_second_session_ends_the_first_and_a_flood_of_them_writes_nothing(watched: Watched):
-    """Swarm mistake 47: SwarmKit limits the rate; here a registration that says nothing new costs no entry."""
+    """Swarm mistake 47: SwarmKit limits the rate; here a registration that changes nothing costs no entry."""
     first, first_end = await watched.watch.register("n0", NodeDescription(hostname="n0"), "10.0.0.1")
     second, second_end = await watched.watch.register("n0", NodeDescription(hostname="n0"), "10.0.0.1")
     assert first_end.is_over
@@ -270,7 +270,7 @@ class LoopClock:
 
 
 def test_no_node_is_down_for_heartbeats_that_the_manager_had_no_time_to_read():
-    """Its event loop is held for longer than silence is borne; what the node sent meanwhile is read after that."""
+    """Its event loop stalls for longer than the heartbeat timeout; what the node sent meanwhile is read afterwards."""
     loop = VirtualLoop()
 
     async def story() -> None:

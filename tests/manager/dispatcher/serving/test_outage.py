@@ -1,4 +1,4 @@
-"""How nodes are called back after an outage."""
+"""Nodes are probed after an outage of the managers."""
 
 import asyncio
 import socket
@@ -22,7 +22,7 @@ from pyswarm.proto.model.states import NodeState
 
 @pytest.fixture(params=["127.0.0.1", "::1"])
 def door(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Iterator[socket.socket]:
-    """A node's address, at which it is noticed that somebody knocks."""
+    """A socket at a node's address that receives the probes."""
     address = request.param
     with socket.socket(socket.AF_INET6 if ":" in address else socket.AF_INET, socket.SOCK_DGRAM) as listening:
         listening.bind((address, 0))

@@ -1,4 +1,4 @@
-"""Reports are written together, and those who made them are not all answered at once."""
+"""Reports are written in batches, and their callers are not all answered at once."""
 
 import asyncio
 

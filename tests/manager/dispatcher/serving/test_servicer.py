@@ -38,7 +38,7 @@ HEARTBEAT = pb.SessionRequest(heartbeat=pb.HeartbeatRequest())
 
 
 class AgentsEnd:
-    """The agent's end of a session's stream: says something, and reads when it is asked to."""
+    """The agent's end of a session's stream: sends requests, and reads on demand."""
 
     def __init__(self, servicer: DispatcherServicer) -> None:
         self._said: asyncio.Queue[pb.SessionRequest | None] = asyncio.Queue()
