@@ -1,4 +1,4 @@
-"""A command that a lab's fork server runs is the command that a process of its own would be."""
+"""A command run through a lab's fork server behaves like one run in a separate process."""
 
 import os
 import subprocess

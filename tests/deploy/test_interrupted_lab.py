@@ -1,4 +1,4 @@
-"""Who stops `pyswarm lab up` half-way leaves no process that `lab down` would not find."""
+"""Interrupting `pyswarm lab up` leaves no process that `lab down` would not find."""
 
 import subprocess
 from collections.abc import Iterator

@@ -1,4 +1,4 @@
-"""What `pyswarm lab` makes of its words; the labs themselves are used by every end-to-end test."""
+"""Argument parsing of `pyswarm lab`. The labs themselves are exercised by every end-to-end test."""
 
 import os
 from pathlib import Path

@@ -1,4 +1,4 @@
-"""What is installed for pyswarm runs no service of its own: neither now nor after a boot, nor where it did before."""
+"""Packages installed for pyswarm start no services, now or after a boot, and those of earlier releases are disabled."""
 
 import hashlib
 import subprocess

@@ -1,4 +1,4 @@
-"""What each member of an image's config and each rule of the layer format comes to: a test for each row of the page."""
+"""The effect of each image config field and each rule of the layer format: one test per row of the docs page."""
 
 import io
 import json
@@ -49,7 +49,7 @@ def user_of(name: str) -> tuple[int, int]:
 
 
 def labels(of_image: Any, **own: str) -> dict[str, str]:
-    """Return what is told of a container's labels."""
+    """Return a container's labels as they are reported."""
     created = Created(1.0, "sha256:0", (), config_of({"Labels": of_image})["config"])
     return dict(Record("task1", pb.ContainerConfig(image="web", labels=own), created).to_message().config.labels)
 
@@ -113,7 +113,7 @@ def test_what_cannot_be_is_refused_when_the_image_comes(
 
 
 def test_an_image_that_is_here_is_read_whatever_it_says() -> None:
-    """It was taken in by a version that did not look."""
+    """It was added by a version that did not validate configs."""
     assert normalised({"config": {"Env": {"A": 1}, "User": 5}, "rootfs": []})["config"] == {"Env": [], "User": ""}
 
 
@@ -284,7 +284,7 @@ LAYERS: list[Any] = [
 
 
 def looks(path: Path, wanted: str) -> str | None:
-    """Describe a file as `ls` would, with what else `wanted` tells of it."""
+    """Describe a file as `ls` would, with the further details that `wanted` mentions."""
     try:
         found = path.lstat()
     except (FileNotFoundError, NotADirectoryError):

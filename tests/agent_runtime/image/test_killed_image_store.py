@@ -16,7 +16,7 @@ from pyswarm.agent_runtime.image.store import ImageStore
 from pyswarm.proto.v1 import runtime_pb2 as pb
 
 NAME_BYTES = os.urandom(600_000)
-"""Of a size that arrives in several pieces."""
+"""Large enough to arrive in several chunks."""
 LOWER = layer_tar(entry("etc/name", NAME_BYTES), symlink("etc/alias", "name"))
 UPPER = layer_tar(entry("etc/other", b"upper"), entry("etc/.wh.alias"))
 MADE = make_image(LOWER, UPPER)
@@ -24,7 +24,7 @@ WHOLE: list[dict[str, bytes | str]] = [{"etc/name": NAME_BYTES, "etc/alias": "na
 
 
 def ignore(_: pb.PullProgress) -> None:
-    """Take progress nobody looks at."""
+    """Discard progress reports."""
 
 
 def unused(_: str) -> bool:

@@ -1,4 +1,4 @@
-"""Images from archives, and what removing one leaves and takes."""
+"""Loading images from archives, and what removing an image deletes and keeps."""
 
 import asyncio
 import bz2
@@ -35,7 +35,7 @@ def store(tmp_path: Path) -> ImageStore:
 
 
 def ignore(_: pb.PullProgress) -> None:
-    """Take progress nobody looks at."""
+    """Discard progress reports."""
 
 
 def used(_: str) -> bool:
@@ -350,7 +350,7 @@ async def test_a_cancelled_load_leaves_nothing(
     loading = asyncio.create_task(load(store, ("one:1", ONE)))
     assert await asyncio.to_thread(begun.wait, PATIENCE_SECONDS)
     loading.cancel()
-    await asyncio.wait([loading], timeout=0.1)  # it may have ended too early: nothing tells that it waits
+    await asyncio.wait([loading], timeout=0.1)  # it may have ended too early: there is no way to observe that it waits
     may_go_on.set()
     with pytest.raises(asyncio.CancelledError):
         await loading

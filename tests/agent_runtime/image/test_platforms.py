@@ -1,4 +1,4 @@
-"""Which image of an index is this machine's."""
+"""Platform selection: which manifest of an index matches this machine."""
 
 import platform
 

@@ -28,7 +28,7 @@ def store(tmp_path: Path) -> ImageStore:
 
 
 def ignore(_: pb.PullProgress) -> None:
-    """Take progress nobody looks at."""
+    """Discard progress reports."""
 
 
 LOWER = layer_tar(folder("etc"), entry("etc/name", b"lower"), symlink("etc/alias", "name"))
@@ -59,7 +59,7 @@ async def test_an_image_is_pulled_with_its_layers_in_order(
 async def test_a_directory_that_a_layer_does_not_mention_stays_as_it_was(
     registry: LocalRegistry, store: ImageStore
 ) -> None:
-    # The lower layer takes longest to come: the others have to wait for what it says.
+    # The lower layer arrives last, so the others have to wait for its directory metadata.
     lower = layer_tar(entry("large", os.urandom(5_000_000)), folder("tmp", mode=0o1777))
     push(registry.url, "implied", "1", make_image(lower, layer_tar(entry("tmp/a")), layer_tar(entry("tmp/b"))))
 

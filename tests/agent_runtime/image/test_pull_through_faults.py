@@ -47,7 +47,7 @@ def store(tmp_path: Path) -> ImageStore:
 
 
 def ignore(_: pb.PullProgress) -> None:
-    """Take progress nobody looks at."""
+    """Discard progress reports."""
 
 
 def kept(tmp_path: Path) -> list[str]:
@@ -93,7 +93,7 @@ async def test_a_large_download_may_break_often(
 async def test_a_download_that_falls_silent_goes_on_where_it_was(
     registry: FaultyRegistry, store: ImageStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    # Silence lasts longer than failures are borne.
+    # The stall timeout is longer than the retry deadline.
     monkeypatch.setattr(web, "SILENCE_SECONDS", 0.3)
     monkeypatch.setattr(retries, "GIVE_UP_SECONDS", 0.2)
     registry.stalled_blobs = 2
@@ -251,7 +251,7 @@ async def test_a_cancelled_pull_leaves_the_one_that_waits_for_it_alone(
 async def test_a_cancelled_pull_ends_once_nothing_is_unpacked_for_it_any_more_and_leaves_nothing(
     registry: FaultyRegistry, store: ImageStore, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """What it had left behind on a full disk was there when that was cleared, or a moment later."""
+    """Its leftovers on a full disk used to survive the cleanup, or appear just after it."""
     begun, may_go_on = threading.Event(), threading.Event()
     extract = HalfLayer.extract
 
@@ -264,7 +264,7 @@ async def test_a_cancelled_pull_ends_once_nothing_is_unpacked_for_it_any_more_an
     pulling = asyncio.create_task(store.pull(registry.reference, ignore))
     assert await asyncio.to_thread(begun.wait, PATIENCE_SECONDS)
     pulling.cancel()
-    ended, _ = await asyncio.wait([pulling], timeout=0.1)  # nothing tells that it waits
+    ended, _ = await asyncio.wait([pulling], timeout=0.1)  # there is no way to observe that it waits
     may_go_on.set()
     assert not ended
     with pytest.raises(asyncio.CancelledError):

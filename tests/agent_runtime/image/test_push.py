@@ -1,4 +1,4 @@
-"""Images that are pushed: to a real registry, with their digests, and through what can go wrong."""
+"""Pushing images to a real registry: digests, blob reuse and failures."""
 
 from collections.abc import AsyncIterator, Iterator
 from pathlib import Path
@@ -36,7 +36,7 @@ def short_waits(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def ignore(_: pb.PullProgress | pb.PushProgress) -> None:
-    """Take progress nobody looks at."""
+    """Discard progress reports."""
 
 
 async def chunks(data: bytes) -> AsyncIterator[bytes]:

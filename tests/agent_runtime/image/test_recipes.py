@@ -1,4 +1,4 @@
-"""Archives of layers come back to the byte from their recipes, whoever made them."""
+"""Layer archives are reproduced byte for byte from their recipes, whichever tool wrote them."""
 
 import gzip
 import io

@@ -1,4 +1,4 @@
-"""Registries as people have them: behind proxies, with certificates, logins and challenges of every kind, and busy."""
+"""Real-world registries: proxies, certificates, logins, authentication challenges of every kind, and rate limits."""
 
 import asyncio
 import json
@@ -31,11 +31,11 @@ MADE = make_image(*(layer_tar(entry(f"file-{number}", os.urandom(1000))) for num
 BEARER = 'Bearer realm="http://HOST/token",service="registry",scope="repository:web:pull"'
 BASIC = 'Basic realm="x"'
 NAME = "registry.test"
-"""Of a domain that no name server may know; tests say where it is."""
+"""In a domain that no DNS server may resolve; the tests supply its address."""
 
 
 def ignore(_: pb.PullProgress) -> None:
-    """Take progress nobody looks at."""
+    """Discard progress reports."""
 
 
 @pytest.fixture
@@ -224,7 +224,7 @@ def test_who_is_reached_through_a_proxy(url: str, is_proxied: bool) -> None:
 async def test_a_pull_goes_through_the_proxy(
     registry: FaultyRegistry, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The registry is its own proxy: it is asked for the whole address, and nobody else for the name's."""
+    """The registry acts as the proxy: it is sent the absolute URL, and the host name is never resolved."""
 
     def refuse(*_: Any, **__: Any) -> Any:
         raise OSError("the proxy looks up names")

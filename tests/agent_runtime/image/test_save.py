@@ -1,4 +1,4 @@
-"""Images that are saved: what is in the archive, and that readers of every kind take it."""
+"""`image save`: the archive's contents, and its compatibility with other readers."""
 
 import io
 import json

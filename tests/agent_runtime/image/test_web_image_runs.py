@@ -1,4 +1,4 @@
-"""The lab's web image in a container of ours: it serves, says so, and ends at once when told to."""
+"""The lab's web image in a pyswarm container: it serves, logs that, and stops promptly on request."""
 
 import asyncio
 import time

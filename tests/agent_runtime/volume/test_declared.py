@@ -1,4 +1,4 @@
-"""Which volumes a container has because its image says so."""
+"""Volumes that a container gets from its image's VOLUME declarations."""
 
 from typing import Any
 

@@ -1,4 +1,4 @@
-"""What is mounted for a volume's options: the calls that file servers would see, without one."""
+"""Translation of a volume's options into mount calls, tested without a file server."""
 
 import errno
 

@@ -1,4 +1,4 @@
-"""Trouble with AWS itself, the package's address, and answers that moto never gives."""
+"""AWS API failures, the package URL check, and responses that moto never gives."""
 
 import subprocess
 import sys

@@ -1,4 +1,4 @@
-"""The provider against moto: what it makes, how it goes on after trouble, and that nothing is left."""
+"""The AWS provider against moto: what it creates, how it resumes after failures, and that nothing is left over."""
 
 from typing import Any
 
@@ -44,7 +44,9 @@ def _ids(lists: list[dict[str, str]]) -> list[dict[str, str]]:
 
 
 def signal(aws: AwsMock, deployment: Deployment, failing: str = "") -> None:
-    """Have each machine tell the stack, whenever the command looks at it. The first of the role `failing` fails."""
+    """Have each machine signal the stack whenever the command polls it. The first machine of the role
+    `failing` fails.
+    """
 
     def meddle(call: Call) -> None:
         if call.action == "DescribeStackEvents":

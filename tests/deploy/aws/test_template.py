@@ -1,4 +1,4 @@
-"""cluster.yaml as one who has only the console fills it in."""
+"""cluster.yaml, filled in as a user of the AWS console would."""
 
 import base64
 import json
@@ -163,6 +163,6 @@ def test_no_role_reaches_further_than_its_own_stack_and_package() -> None:
 @pytest.mark.long
 def test_cfn_lint_finds_nothing() -> None:
     command = [sys.executable, "-c", "from cfnlint.runner import main; main()", "-r", REGION, "-t", str(TEMPLATE)]
-    # These three judge the function's runtime by today's date.
+    # These three rules check the function's runtime against today's date.
     done = subprocess.run([*command, "-i", "W2531", "E2531", "E2533"], capture_output=True, text=True, timeout=110)
     assert (done.returncode, done.stdout) == (0, ""), done.stderr

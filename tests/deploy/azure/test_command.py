@@ -17,7 +17,7 @@ def test_a_failed_up_says_why_its_machines_consoles_are_shown_and_down_leaves_no
     azure: FakeAzure, tmp_path: Path
 ) -> None:
     environment = {**os.environ, **azure.environment(tmp_path), "PYSWARM_DEPLOYMENTS": str(tmp_path / "records")}
-    # The fake's machines have addresses at which nobody of ours is.
+    # Nothing of ours listens at the addresses of the fake's machines.
     (tmp_path / "ssh").write_text("#!/bin/sh\necho 'Connection timed out' >&2; exit 255")
     (tmp_path / "ssh").chmod(0o755)
     (tmp_path / "key.pub").write_text(KEY)

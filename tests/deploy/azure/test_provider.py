@@ -1,4 +1,4 @@
-"""A deployment's life on the fake, and what is said when Azure will not."""
+"""A deployment's lifecycle on the fake Azure, and the errors when Azure refuses."""
 
 from dataclasses import replace
 

@@ -1,4 +1,4 @@
-"""A machine's whole life on a cloud in memory, with pauses of no length."""
+"""A machine's whole lifecycle on an in-memory cloud, with zero-length pauses."""
 
 import asyncio
 from collections.abc import Callable
@@ -23,7 +23,7 @@ def no_pauses(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 async def live(host: Host, *stages: Callable[[], object], wait_seconds: float = 1000.0) -> None:
-    """Let it live until each of the stages has come true, and then give it notice."""
+    """Run the machine until each of the stages is reached, and then send it a termination notice."""
     async with asyncio.timeout(60), asyncio.TaskGroup() as group:
         group.create_task(life.Life(host.machine, host, host.disk, wait_seconds).run())  # type: ignore[arg-type]
         for stage in stages:

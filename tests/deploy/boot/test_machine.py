@@ -1,4 +1,4 @@
-"""Machines that race, hang and die, on a cloud in memory: one cluster comes of it, and keeps itself whole."""
+"""Machines that race, hang and die on an in-memory cloud: exactly one cluster forms, and it repairs itself."""
 
 import itertools
 import os

@@ -1,4 +1,6 @@
-"""The fence, in three namespaces: a container, its machine, and a cloud whose services are sockets of this test."""
+"""The metadata service isolation rules, in three namespaces: a container, its machine, and a fake cloud of test
+sockets.
+"""
 
 import os
 import socket

@@ -1,4 +1,4 @@
-"""What `pyswarm deploy` makes of its words and of what machines say, and what it chooses."""
+"""`pyswarm deploy`: parsing of arguments and of machines' output, and the choice of machines to remove."""
 
 import hashlib
 import re

@@ -1,4 +1,4 @@
-"""What `pyswarm deploy` does for every provider, typed as users do, on machines in memory."""
+"""The provider-independent behaviour of `pyswarm deploy`, run from the command line against in-memory machines."""
 
 import json
 import sys
