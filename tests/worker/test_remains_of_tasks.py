@@ -1,4 +1,4 @@
-"""What a worker that was killed has left of its tasks is removed, and nothing else."""
+"""Cleanup after a killed worker removes its tasks' containers and nothing else."""
 
 from pathlib import Path
 

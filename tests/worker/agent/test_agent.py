@@ -1,4 +1,4 @@
-"""The agent as a whole: what the controllers of its tasks hear, and how a node ends."""
+"""The agent as a whole: what its task controllers observe, and how a node shuts down."""
 
 import asyncio
 from collections.abc import AsyncIterator
@@ -19,7 +19,7 @@ async def node(tmp_path: Path) -> AsyncIterator[Node]:
 
 
 async def test_a_container_has_its_hook_run_before_it_is_signalled(node: Node):
-    """The agent tells a new task's controller first that there is no container."""
+    """The agent first reports to a new task's controller that there is no container."""
     node.agent.assign(assigned("t1", pre_stop=("flush",)))
     await node.until("t1", TaskState.RUNNING)
     node.agent.assign(assigned("t1", TaskState.SHUTDOWN))

@@ -1,4 +1,4 @@
-"""What pyswarmd hears of a node that has lost its managers."""
+"""What a node that has lost its managers reports to pyswarmd."""
 
 import asyncio
 from collections.abc import Callable, Coroutine
@@ -13,7 +13,7 @@ GONE = Unreachable("m1 does not answer")
 
 
 def told_in(story: Callable[[Contact], Coroutine[Any, Any, None]]) -> list[str]:
-    """Play a story on a virtual clock and return what was told."""
+    """Run a scenario on a virtual clock and return what was reported."""
     told: list[str] = []
 
     async def tell(trouble: SwarmError | None) -> None:

@@ -189,7 +189,7 @@ async def test_after_a_restart_of_the_agent_a_task_goes_on_where_it_was(driven: 
 
 
 async def test_a_wish_that_arrives_late_does_not_call_a_task_back(driven: Driven):
-    """Swarm mistake 1: of two wishes the further one counts, in whichever order they come."""
+    """Swarm mistake 1: of two desired states the later one counts, in whichever order they arrive."""
     driven.desire(TaskState.SHUTDOWN)
     driven.desire(TaskState.RUNNING)
     driven.start()
@@ -198,7 +198,7 @@ async def test_a_wish_that_arrives_late_does_not_call_a_task_back(driven: Driven
 
 
 class Files(SecretFiles):
-    """Has no tmpfs, and says for which task with which secrets files were to be replaced."""
+    """Has no tmpfs, and records for which task and secrets files were to be replaced."""
 
     def __init__(self, directory: Path) -> None:
         super().__init__(directory)

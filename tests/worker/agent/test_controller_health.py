@@ -1,4 +1,4 @@
-"""A task with checks on its node: it runs once it is well, gets connections while it is ready, and ends in order."""
+"""A task with checks: it runs once it is healthy, gets connections while it is ready, and stops gracefully."""
 
 import asyncio
 from pathlib import Path

@@ -1,4 +1,4 @@
-"""Renewal: in time, whole or not at all, and never for more than a worker."""
+"""Certificate renewal: in time, atomic, and never for more than the worker role."""
 
 import asyncio
 from collections.abc import AsyncIterator

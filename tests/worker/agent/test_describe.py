@@ -1,4 +1,4 @@
-"""What a node says of itself, and what its tasks are told of the pieces they got."""
+"""The node description, and the generic resources and labels that a task's container gets."""
 
 from lib.builders import a_service, a_task
 from msgspec.structs import replace

@@ -1,4 +1,4 @@
-"""A machine joins a real manager over real TLS, or is told why it cannot; then nothing is left behind."""
+"""A machine joins a real manager over real TLS, or gets the reason why it cannot; then nothing is left behind."""
 
 import asyncio
 import json

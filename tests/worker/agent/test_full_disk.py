@@ -16,11 +16,11 @@ from pyswarm.worker.network.machine.addresses import Addresses
 pytestmark = pytest.mark.kernel
 
 TOO_MANY = 50
-"""More tasks than find room in what is left of a file's last page."""
+"""More tasks than fit into what is left of a file's last page."""
 
 
 def refused(write: Callable[[int], object]) -> None:
-    """Write until there is no room."""
+    """Write until the disk is full."""
     with pytest.raises(OSError, match="No space left"):
         list(map(write, range(1000)))
 

@@ -1,4 +1,4 @@
-"""When a container is well, ill, or still starting, whatever its probes say and when."""
+"""When a container is healthy, unhealthy or still starting, for any sequence of probe results."""
 
 import pytest
 from hypothesis import given

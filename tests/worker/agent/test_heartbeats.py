@@ -1,4 +1,4 @@
-"""An agent's session against a dispatcher that the test drives: when it beats, and when it gives a connection up."""
+"""An agent's session against a dispatcher that the test drives: when it sends heartbeats, and when it disconnects."""
 
 import asyncio
 from collections.abc import AsyncIterator
@@ -37,7 +37,7 @@ class Dispatcher(dispatcher_pb2_grpc.DispatcherServicer):
         self.sessions = 0
         self.beats: asyncio.Queue[str] = asyncio.Queue()
         self.reports: asyncio.Queue[tuple[str, pb.UpdateTaskStatusRequest]] = asyncio.Queue()
-        """With the id of the session in which they were told."""
+        """With the id of the session in which they were reported."""
         self.conditions: list[tuple[str, list[str]]] = []
         """The kind of each message that carried conditions, and their types."""
         self.period = PERIOD

@@ -1,4 +1,4 @@
-"""What a task holds on its node: prepared in order, released in the other, also after a failure or a crash halfway."""
+"""A task's resources: prepared in order and released in reverse, also after a failure or a crash halfway."""
 
 import asyncio
 from collections.abc import Callable
@@ -19,7 +19,7 @@ NAMES = ("image", "network", "files", "container")
 
 
 class Traced:
-    """Says when it is prepared and released; `prepares` may fail, or wait for ever."""
+    """Records when it is prepared and released; `prepares` may fail, or wait for ever."""
 
     may_take_long = False
 
@@ -44,7 +44,7 @@ def nothing() -> None:
 
 
 def traced(trace: list[str], at: str = "", how: Callable[[], object] = nothing) -> tuple[Holding, ...]:
-    """Return holdings of which the one called `at` is prepared as `how` says."""
+    """Return resources of which the one called `at` is prepared by `how`."""
     return tuple(Traced(name, trace, how if name == at else nothing) for name in NAMES)
 
 

@@ -1,4 +1,4 @@
-"""Tasks that start together ask a registry together; an image that is here will do when the registry cannot be had."""
+"""Tasks that start together share a pull; a local image is used when the registry is unreachable."""
 
 import asyncio
 from collections.abc import AsyncIterator

@@ -1,4 +1,4 @@
-"""What the journal of tasks holds after every kind of death."""
+"""What the task journal holds after every kind of crash."""
 
 import asyncio
 import os
@@ -123,7 +123,7 @@ async def test_the_file_is_written_anew_when_it_holds_mostly_what_does_not_count
 
 
 def test_the_journal_of_a_released_version_is_read_whole(tmp_path: Path):
-    """`released/7de8cba` is a node's that ran services, a stack and a job as its plug was pulled."""
+    """`released/7de8cba` is from a node that ran services, a stack and a job when it lost power."""
     shutil.copy(Path(__file__).with_name("released") / "7de8cba" / "tasks.log", tmp_path)
     held = Journal(tmp_path).load()
     running, complete = TaskState.RUNNING, TaskState.COMPLETE

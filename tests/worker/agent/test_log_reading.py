@@ -1,4 +1,4 @@
-"""Who follows a task's log is patient with what is about to exist."""
+"""Following a task's log waits for a container that is about to exist."""
 
 import asyncio
 from collections.abc import AsyncIterator

@@ -1,4 +1,4 @@
-"""What a task asks of its node's network, what its container is told of it, and when it gets connections."""
+"""A task's network request, its container's network configuration, and when it gets connections."""
 
 import asyncio
 import os

@@ -1,4 +1,4 @@
-"""What a node tells of the paths that managers ask for."""
+"""How a node answers the managers' path queries."""
 
 import os
 import threading

@@ -1,4 +1,4 @@
-"""Probes against real sockets, and against a runtime that answers as it is told."""
+"""Health probes against real sockets, and against a scripted runtime."""
 
 import asyncio
 import socket

@@ -1,4 +1,4 @@
-"""What waits for more before it is reported, and what does not."""
+"""Which status reports are batched, and which are sent at once."""
 
 import asyncio
 

@@ -1,4 +1,4 @@
-"""The node becomes what the managers want last, however badly pyswarmd answers."""
+"""The node ends up in the latest desired role, however unreliably pyswarmd responds."""
 
 import asyncio
 from collections.abc import AsyncIterator
@@ -14,7 +14,7 @@ WORKER, MANAGER, AGAIN = RoleStanding(Role.WORKER), RoleStanding(Role.MANAGER, 1
 
 
 class Pyswarmd:
-    """Answers what it is told to."""
+    """Gives scripted responses."""
 
     def __init__(self) -> None:
         self.asked: asyncio.Queue[RoleStanding] = asyncio.Queue()
@@ -57,7 +57,7 @@ async def test_a_wish_that_changed_before_the_answer_follows_it(role: NodeRole, 
 
 
 async def test_what_was_asked_for_may_be_done_though_no_answer_came(role: NodeRole, pyswarmd: Pyswarmd):
-    """The wish is back at what the node was: it has to be asked for all the same."""
+    """The desired role is the original one again, but it still has to be requested."""
     role.want(MANAGER)
     await pyswarmd.asked.get()
     assert role.may_be_manager

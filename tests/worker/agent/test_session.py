@@ -1,4 +1,4 @@
-"""The agent's session against a scripted dispatcher: order, gaps, and what is told again when a session begins."""
+"""The agent's session against a scripted dispatcher: order, gaps, and what is resent when a session begins."""
 
 import asyncio
 from collections import defaultdict
@@ -41,14 +41,16 @@ Script = asyncio.Queue[pb.AssignmentsMessage | pb.SessionMessage | None]
 
 
 class Dispatcher(dispatcher_pb2_grpc.DispatcherServicer):
-    """Says in the n-th session what a test puts into `say[n]`; None ends that. Keeps what it is told."""
+    """Sends in the n-th session what a test puts into `scripts[n]`; None ends that session. Records what it
+    receives.
+    """
 
     def __init__(self) -> None:
         self.sessions = 0
         self.in_line = 0
-        """How often a node is told that it stands in line before its session opens."""
+        """How often a node is notified that it is queued before its session opens."""
         self.is_older = False
-        """It says what is assigned as managers do that know no Assignment."""
+        """It sends assignments like managers that have no Assignment message."""
         self.period = 60.0
         self.beats = 0
         self.say: defaultdict[int, Script] = defaultdict(asyncio.Queue)
@@ -135,7 +137,7 @@ class TracedAgent(Agent):
 
 
 class Runtime(FakeRuntime):
-    """Says which containers were removed. It answers while `is_up`."""
+    """Records which containers were removed. It responds while `is_up`."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -237,7 +239,7 @@ def assigned(*ids: str) -> list[pb.TaskAssignment]:
 
 
 def as_today(older: pb.AssignmentsMessage) -> pb.AssignmentsMessage:
-    """Return the same as managers of this version say it to an agent of this version."""
+    """Return the same message as managers of this version send it to an agent of this version."""
     needs = [pb.Assignment(payload=payload) for payload in older.payloads]
     tasks = [pb.Assignment(task=task) for task in older.update]
     gone = [pb.Withdrawal(kind="task", id=id) for id in older.remove_task_ids]
@@ -342,7 +344,7 @@ async def test_each_session_begins_with_the_status_of_every_task(world: World): 
     await world.until_reported("t2", TaskState.RUNNING)
     world.dispatcher.reports.clear()
     world.dispatcher.say[1].put_nowait(None)
-    # Nothing has changed since, and what the managers were told may have been lost with their leader.
+    # Nothing has changed since, and what the managers received may have been lost with their leader.
     await world.dispatcher.until(lambda: bool(world.dispatcher.reports))
     assert world.dispatcher.reports[0] == {"t1": TaskState.RUNNING, "t2": TaskState.RUNNING}
 
@@ -352,7 +354,7 @@ async def test_assignments_wait_for_a_runtime_that_comes_up_after_the_managers(w
     """The worker ended over them, and was started again until the runtime was there: its node was taken for dead."""
     world.dispatcher.say[1].put_nowait(complete("t1"))
     await world.dispatcher.until(world.dispatcher.say[1].empty)
-    done, _ = await asyncio.wait({world.running}, timeout=0.5)  # nothing tells that it goes on
+    done, _ = await asyncio.wait({world.running}, timeout=0.5)  # no event shows that it keeps running
     assert not done
     world.runtime.is_up.set()
     await world.until_reported("t1", TaskState.RUNNING)
@@ -402,7 +404,9 @@ async def test_a_set_that_comes_in_parts_is_taken_as_a_whole(world: World):
 
 
 async def test_a_node_that_leaves_opens_no_other_session_and_keeps_no_task(world: World):
-    """In another one it was given its tasks again, and was killed in the end by whoever waited for it to be empty."""
+    """In another session it got its tasks again, and was finally killed by the process that waited for it
+    to be empty.
+    """
     world.dispatcher.say[1].put_nowait(complete("t1"))
     world.dispatcher.say[2].put_nowait(complete("t1"))
     await world.until_reported("t1", TaskState.RUNNING)
@@ -416,7 +420,7 @@ async def test_a_node_that_leaves_opens_no_other_session_and_keeps_no_task(world
 
 
 async def test_a_node_whose_machine_goes_down_stops_its_tasks_begins_no_other_and_reports_none(world: World):
-    """Its goodbye says all at once. Reported one by one, each task would count as restarted."""
+    """Its leave request covers all tasks. Reported one by one, each would count as restarted."""
     world.dispatcher.say[1].put_nowait(complete("t1"))
     await world.until_reported("t1", TaskState.RUNNING)
     world.dispatcher.reports.clear()
@@ -434,7 +438,7 @@ async def test_a_node_whose_machine_goes_down_stops_its_tasks_begins_no_other_an
 
 
 async def test_a_node_that_stands_in_line_keeps_its_place(world: World):
-    """To begin anew would cost it its place, and a busy leader another connection."""
+    """Reconnecting would cost it its place, and a busy leader another connection."""
     world.dispatcher.in_line = 4
     world.dispatcher.say[1].put_nowait(None)
     world.dispatcher.say[2].put_nowait(complete("t1"))

@@ -1,4 +1,4 @@
-"""What an agent does next for a task, for each wish, state and container."""
+"""The next step for a task, for each desired state, observed state and container."""
 
 import pytest
 

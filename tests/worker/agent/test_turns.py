@@ -1,4 +1,4 @@
-"""Work that many need is done once for all who asked before it began, and again for those who asked after."""
+"""Coalesced work runs once for all callers that arrived before it began, and again for those that arrived later."""
 
 import asyncio
 
@@ -8,7 +8,7 @@ from pyswarm.worker.agent.turns import SharedTurns
 
 
 class Work:
-    """Counts its turns; each ends when it is let go, with its number or the failure that is waiting."""
+    """Counts its runs; each ends when it is released, with its number or the pending failure."""
 
     def __init__(self) -> None:
         self.turns = 0

@@ -1,4 +1,4 @@
-"""Failures that the agent blames on its node, and tasks that end while the runtime cannot say so."""
+"""Failures that the agent blames on its node, and tasks that exit while the runtime cannot report it."""
 
 import errno
 import json

@@ -1,4 +1,4 @@
-"""`Local` on a real node that belongs to no cluster."""
+"""The `Local` service for standalone containers, on a real node that belongs to no cluster."""
 
 import asyncio
 import time

@@ -1,4 +1,4 @@
-"""What the journal of containers of one's own gives the next worker."""
+"""What the journal of standalone containers gives the next worker."""
 
 from pathlib import Path
 

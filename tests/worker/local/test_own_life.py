@@ -1,4 +1,4 @@
-"""What ends, stops and boots mean under each of Docker's restart policies."""
+"""The effect of exits, stops and boots under each of Docker's restart policies."""
 
 import pytest
 from hypothesis import given

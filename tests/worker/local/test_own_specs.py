@@ -1,4 +1,4 @@
-"""What a container of one's own may be called and ask for, and what the runtime is told of it."""
+"""Valid names and specs of standalone containers, and the runtime configuration built from them."""
 
 import pytest
 from hypothesis import given

@@ -1,4 +1,4 @@
-"""Containers of one's own outlive their node's daemons, its power and its cluster. One node goes through all of it."""
+"""Standalone containers survive the loss of their node's daemons, power and cluster. One node goes through all."""
 
 import asyncio
 import subprocess
@@ -52,7 +52,7 @@ def page(node: OwnNode) -> str:
 
 
 def init(node: OwnNode) -> None:
-    """A boot writes config.toml anew, so `init` restarts the runtime: the next command finds that one."""
+    """A boot rewrites config.toml, so `init` restarts the runtime: the next command finds the new one."""
     node.pyswarm("init", "--advertise-addr", node.host.address)
     node.pyswarm("image", "ls")
 
@@ -168,7 +168,7 @@ async def test_a_start_that_outlasts_its_worker_keeps_its_network(node: OwnNode)
             with pytest.raises(Unavailable):
                 await starting
             await own.until(own.ids, lambda ids: id in ids)
-            # Several calls' time for the new worker's first look at it.
+            # Enough time for the calls of the new worker's first reconciliation.
             await own.remove(await own.create(a_spec()))
         finally:
             node.host.run("kill", "-CONT", spawner)

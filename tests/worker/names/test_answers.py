@@ -1,4 +1,4 @@
-"""What a container is told about the names of its networks."""
+"""How a container's DNS queries for the names of its networks are answered."""
 
 from collections.abc import Callable
 from ipaddress import ip_address
@@ -46,7 +46,7 @@ def zone_of(*more: Record) -> Zone:
 
 
 def told(name: str, kind: str = "A", *, to: str = SHOP, zone: Zone | None = None) -> list[str] | int | None:
-    """Return the values, a code other than NOERROR, or None for what is passed on."""
+    """Return the values, a code other than NOERROR, or None for a query that is forwarded."""
     question = wire.read_question(dns.message.make_query(name, kind).to_wire())
     asker = (zone or zone_of()).asker(to)
     assert asker is not None

@@ -1,4 +1,4 @@
-"""Names on a real kernel: the worker's side, pyswarmd and the server, asked from containers' namespaces."""
+"""DNS on a real kernel: the worker's controller, pyswarmd and the server, queried from containers' namespaces."""
 
 import signal
 import socket
@@ -61,7 +61,7 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NamesNode]:
 
 @pytest.fixture
 async def names(node: NamesNode) -> AsyncIterator[Names]:
-    """Of a worker that has just started. What is not ours is passed on to where nobody listens."""
+    """Of a worker that has just started. Other names are forwarded to an address without a listener."""
     made = Names(node.paths)
     await made.converge(VIEWS)
     for name, address in CONTAINERS.items():

@@ -1,4 +1,4 @@
-"""The server knows what the worker's views say, whatever has led to them."""
+"""The server's zone matches the worker's views, whatever sequence of updates led to them."""
 
 import tempfile
 from pathlib import Path

@@ -1,4 +1,4 @@
-"""What is not ours is passed on: the server, its askers and other servers on the loopback of a namespace."""
+"""Forwarding to upstream DNS servers: the server, its clients and other servers on the loopback of a namespace."""
 
 import asyncio
 import socket

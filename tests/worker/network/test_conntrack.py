@@ -1,4 +1,4 @@
-"""What the kernel tells of conversations, and leaves out."""
+"""Which conntrack entries are listed, and which are omitted."""
 
 import socket
 from contextlib import ExitStack, closing

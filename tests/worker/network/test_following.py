@@ -1,4 +1,4 @@
-"""The parts of a node's network follow the news in order, and one that fails holds up no other."""
+"""The components of a node's network apply updates in order, and one that fails blocks no other."""
 
 import asyncio
 from collections.abc import AsyncIterator

@@ -55,7 +55,7 @@ def node(machines: Machines, request: pytest.FixtureRequest) -> Node:
 
 
 def _met(node: Node, names: list[str]) -> set[tuple[str, str, int]]:
-    """Return who hears whom over which version of IP. Each sends a datagram to each, and then the machine does."""
+    """Return which containers reach which, over which IP version. Each sends a datagram to each, then the host does."""
     ears = {name: socket_in(node.programs[name].namespace, "::", socket.SOCK_DGRAM, port=81) for name in names}
     found = set()
     for one, other in permutations(names, 2):
@@ -212,7 +212,7 @@ def test_rules_that_somebody_has_flushed_are_restored_and_whole_ones_are_left_al
 
 @pytest.mark.parametrize("version", [4, 6])
 def test_what_is_for_a_container_that_is_apart_reaches_no_other_that_claims_its_address(node: Node, version: int):
-    """Any container with NET_RAW can tell the machine that it has an address."""
+    """Any container with NET_RAW can announce to the host that it has an address."""
     address = node.network.address_of("apart") if version == 4 else address6_of(node.network.address_of("apart"))
     other, own = node.programs["six"].namespace, node.network.address_of("six")
     ip_batch(other, f"address add {address} dev eth0" + " nodad" * (version == 6))
@@ -241,7 +241,7 @@ def test_the_machine_hears_no_container_under_the_address_of(node: Node, forged:
 
 @contextmanager
 def _checking_no_sources(node: Node) -> Iterator[None]:
-    """As the kernel has it unless a distribution says otherwise."""
+    """The kernel's default, unless a distribution overrides it."""
     files = [Path(f"/proc/sys/net/ipv4/conf/{link}/rp_filter") for link in ("all", "pyswarm0")]
     before = node.machine.run(lambda: [file.read_text() for file in files])
     node.machine.run(lambda: [file.write_text("0") for file in files])

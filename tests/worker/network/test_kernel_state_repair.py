@@ -1,4 +1,4 @@
-"""Every piece of kernel state that a node's network depends on is restored and named in the log, on a real kernel."""
+"""All kernel state that a node's network depends on is restored and named in the log, on a real kernel."""
 
 import re
 import socket

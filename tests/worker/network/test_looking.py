@@ -1,4 +1,4 @@
-"""Looks at a part of the network go on whatever they meet."""
+"""The periodic repair of a network component continues after any failure."""
 
 import asyncio
 

@@ -1,4 +1,4 @@
-"""Tasks' wires on a real kernel, in a network namespace of the test's own."""
+"""Tasks' veth pairs on a real kernel, in a network namespace of the test's own."""
 
 import asyncio
 import socket
@@ -99,7 +99,7 @@ def test_a_task_is_reached_at_once_at_an_address_that_another_had_before(machine
 
 
 def test_the_first_packet_to_a_task_arrives_however_busy_the_kernel_is_with_links(tmp_path: Path):
-    """A link passes packets only after the kernel has looked after it, which waits for whoever changes links."""
+    """A link passes packets only after the kernel has updated its state, which waits for other link changes."""
     is_over = threading.Event()
 
     def keep_busy() -> None:
@@ -235,7 +235,7 @@ def test_tasks_that_run_stay_connected_when_the_nodes_subnet_is_changed(
 
 
 def test_who_keeps_sending_over_udp_is_heard_by_the_task_that_has_the_port_now(machine: Machine, tmp_path: Path):
-    """What conntrack remembers of a sender outlives the task it was dealt to, for as long as the sender goes on."""
+    """A sender's conntrack entry outlives the task that it points to, for as long as the sender continues."""
 
     async def story() -> list[bytes]:
         network = NodeNetwork(state_file=tmp_path / "network.json", namespaces_directory=tmp_path / "netns")
@@ -343,7 +343,7 @@ def test_containers_ask_the_resolver_on_the_machines_loopback(machine: Machine, 
 
 
 def test_peers_send_containers_no_more_at_a_time_than_the_machines_uplink_takes(machine: Machine, tmp_path: Path):
-    """Clouds have uplinks of 1,460 or 1,400 bytes, and often lose the message that says so: transfers hung."""
+    """Clouds have uplinks of 1,460 or 1,400 bytes, and often drop the ICMP error that reports it: transfers hung."""
     outside = tmp_path / "outside"
 
     def most_at_a_time(connection: socket.socket) -> int:

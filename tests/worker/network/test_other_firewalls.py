@@ -1,4 +1,4 @@
-"""Containers are reached, and reach others, whatever other firewalls their machine has and whoever loads those anew."""
+"""Containers are reached, and reach others, whatever other firewalls the host has and however those are reloaded."""
 
 import asyncio
 import socket
@@ -120,7 +120,7 @@ def _flushed(machine: Machine) -> None:
 
 
 def _reloaded(machine: Machine) -> None:
-    """As `firewall-cmd --reload` does, which forgets what it was told in passing."""
+    """As `firewall-cmd --reload` does, which drops the runtime configuration."""
     machine.nft(f"add table inet firewalld; delete table inet firewalld; {FIREWALLD}")
 
 

@@ -1,4 +1,4 @@
-"""What somebody else takes away in the machine's namespace while the worker runs, on a real kernel."""
+"""Repair of what other programs remove in the host's namespace while the worker runs, on a real kernel."""
 
 import asyncio
 import re

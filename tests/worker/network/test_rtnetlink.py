@@ -1,4 +1,4 @@
-"""What is asked of the kernel by rtnetlink is what it tells afterwards."""
+"""What is set through rtnetlink is what the kernel returns afterwards."""
 
 import errno
 import socket

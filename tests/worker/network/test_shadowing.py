@@ -1,4 +1,4 @@
-"""Ports of services that containers of one's own have on this node."""
+"""Services' ports that are shadowed by standalone containers on this node."""
 
 from pyswarm.proto.model.network_views import Share
 from pyswarm.proto.model.own_containers import PortBinding

@@ -28,7 +28,7 @@ def door(machine: Machine) -> Iterator[Door]:
 
 
 def entries(door: Door, tunnel: Tunnel) -> dict[str, str]:
-    """Return where packets for each stand-in are sent to."""
+    """Return where packets for each tunnel address are sent."""
     remotes = {entry.hardware_address: entry.remote for entry in door.fdb_entries(tunnel.index)}
     neighbours = door.neighbours(tunnel.index)
     assert set(remotes) == {neighbour.hardware_address for neighbour in neighbours}

@@ -1,4 +1,4 @@
-"""What a node knows follows from the news alone, however they are split, and its followers are told what differs."""
+"""A node's views follow from the updates alone, however they are split, and its followers get the differences."""
 
 from collections.abc import Callable
 from pathlib import Path

@@ -1,4 +1,4 @@
-"""Which subnets, addresses and ports containers of one's own get, and what a spec may not ask for."""
+"""Which subnets, addresses and ports standalone containers get, and which specs are rejected."""
 
 from ipaddress import IPv4Network
 from pathlib import Path

@@ -1,4 +1,4 @@
-"""The networks of containers of one's own on a real kernel. A container is its namespace, a program a socket in it."""
+"""The networks of standalone containers on a real kernel. A container is its namespace, a program a socket in it."""
 
 import asyncio
 import socket

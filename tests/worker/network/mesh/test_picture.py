@@ -1,4 +1,4 @@
-"""What an entry deals to whom, and the scripts that tell the tables, as values."""
+"""Which nodes an entry node load-balances to, and the scripts that update the tables, as values."""
 
 import re
 from collections import Counter
@@ -19,7 +19,7 @@ OWN = 1
 
 
 class Entry:
-    """A picture, and tables for IPv4 that refuse what the kernel's would."""
+    """A mesh state, and IPv4 tables that reject what the kernel's would."""
 
     def __init__(self) -> None:
         self.picture = Picture(OwnPlace(OWN, 4789, is_entry=True), DataPath("10.0.0.1", 1500), can_ipv6=False)

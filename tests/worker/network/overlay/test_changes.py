@@ -1,4 +1,4 @@
-"""What news of the managers and containers that come and go do to traffic, on a real kernel."""
+"""How network updates and containers that come and go affect traffic, on a real kernel."""
 
 import asyncio
 import select

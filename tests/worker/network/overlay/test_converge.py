@@ -146,7 +146,7 @@ def test_news_are_followed_although_somebody_has_just_flushed_the_rules(nodes: N
 
 
 class Death(BaseException):
-    """Nobody catches it, so nothing is tidied up."""
+    """No handler catches it, so nothing is cleaned up."""
 
 
 def test_after_a_death_at_any_step_a_successor_converges(nodes: Nodes, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -95,7 +95,7 @@ def test_a_service_can_call_itself(scene: Scene) -> None:
 def test_an_address_that_nobody_has_and_a_service_that_nobody_serves_refuse_at_once(scene: Scene, address: str) -> None:
     with pytest.raises(ConnectionRefusedError):
         scene.client.call(address, 80)
-    for _ in range(10):  # more than the kernel answers in a second unless it is told to
+    for _ in range(10):  # more than the kernel answers in a second by default
         with pytest.raises(OSError, match="No route to host"):
             scene.client.ask(address)
 

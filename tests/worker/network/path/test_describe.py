@@ -1,4 +1,4 @@
-"""What a node says of its way to the others."""
+"""The data path description that a node reports."""
 
 import base64
 import errno

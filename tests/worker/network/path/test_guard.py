@@ -1,4 +1,4 @@
-"""Who is heard on the data path port, on a real kernel. Node 1 is guarded, 2 is its peer, 3 a stranger."""
+"""Who may send to the data path port, on a real kernel. Node 1 is guarded, 2 is its peer, 3 a stranger."""
 
 import os
 import socket
@@ -23,7 +23,7 @@ DOCKERS_VNI = 4097
 
 
 class Guarded:
-    """Node 1's guard, and what it was told."""
+    """Node 1's guard, and its views."""
 
     def __init__(self, node: Node) -> None:
         self.node, self.views = node, Views()

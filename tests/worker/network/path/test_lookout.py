@@ -1,4 +1,4 @@
-"""Two nodes look at each other through real tunnels, over a switch that loses what a test tells it to."""
+"""Two nodes probe each other through real tunnels, over a switch that drops what a test selects."""
 
 import struct
 from collections.abc import Callable, Iterator
@@ -27,7 +27,7 @@ PEERS = (peer(1), peer(2))
 
 
 class Pair:
-    """The lookouts of nodes 1 and 2, on a clock of their own."""
+    """The probers of nodes 1 and 2, on their own clock."""
 
     def __init__(self, nodes: list[Node], paths: list[NodePaths]) -> None:
         self.nodes, self.paths, self.clock = nodes, paths, FakeClock()

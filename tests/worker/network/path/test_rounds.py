@@ -1,4 +1,4 @@
-"""When peers are probed, what their silence means, and how that is said."""
+"""When peers are probed, what missing answers mean, and the resulting messages."""
 
 from collections import Counter
 from collections.abc import Callable, Collection
@@ -37,7 +37,7 @@ def rounds_of(*numbers: int) -> Rounds:
 
 
 def play(rounds: Rounds, seconds: range, passing: Callable[[int], Collection[Kind]]) -> list[tuple[int, Way]]:
-    """Return when which way was tried; `passing` says what is answered in a second."""
+    """Return when which path was tried; `passing` returns what is answered in a second."""
     tried = []
     for now in seconds:
         for way, kinds in list(rounds.attempts(now)):

@@ -58,7 +58,7 @@ class End:
             return False
 
     def shown(self, what: str) -> list[str]:
-        """Return what WireGuard's own program says."""
+        """Return the output of WireGuard's own program."""
         command = ["nsenter", f"--net={self.namespace}", "wg", "show", DEVICE, what]
         return subprocess.run(command, capture_output=True, text=True, check=True).stdout.splitlines()
 
