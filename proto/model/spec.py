@@ -427,7 +427,7 @@ class ClusterSpec(Struct, frozen=True, omit_defaults=True, gc=False):
     mesh_nodes: tuple[str, ...] = ()
     """Constraints that a node meets to take connections for the published ports of others; without any, all do."""
     hidden_from_workers: bool = False
-    """Whether workers are told nothing of services, tasks and nodes (manager/api/discovery.py)."""
+    """Whether services, tasks and nodes are hidden from workers (manager/api/discovery.py)."""
     remove_down_nodes_after_seconds: float = 0.0
     """0 is never (manager/orchestrator/departures.py)."""
     labels: Mapping[str, str] = {}

@@ -1,4 +1,4 @@
-"""A backup opens whole with its own key, or not at all."""
+"""A backup can be read only if it is intact and the key is right."""
 
 import resource
 from pathlib import Path

@@ -1,4 +1,4 @@
-"""When a daemon gives back what it has freed."""
+"""When a daemon returns freed memory to the kernel."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""A full disk is named with its path, by whoever misses the daemons that it has ended."""
+"""A full disk is detected and reported with its path."""
 
 import os
 from pathlib import Path

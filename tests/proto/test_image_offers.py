@@ -1,4 +1,4 @@
-"""What a service's image comes to, between the cluster's, the registry's and this node's own."""
+"""How a service's image resolves between the cluster's image, the registry's and the local one."""
 
 from types import SimpleNamespace
 from typing import Any

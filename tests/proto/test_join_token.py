@@ -1,4 +1,4 @@
-"""Join tokens: their form, what they pin, and what is said of a wrong one."""
+"""Join tokens: their format, what they pin, and the errors for invalid ones."""
 
 import pytest
 from hypothesis import given

@@ -1,4 +1,4 @@
-"""What a node is to its cluster, as releases have written it."""
+"""`node.json` stays compatible with what earlier releases wrote."""
 
 import json
 

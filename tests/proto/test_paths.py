@@ -1,4 +1,4 @@
-"""What a node keeps and opens is what the documentation says."""
+"""A node's ports match the documentation."""
 
 import re
 from pathlib import Path

@@ -1,4 +1,4 @@
-"""Which settings are in force on a node, whatever stands in `config.toml`: no slip costs it its containers."""
+"""Which settings are in force on a node: an error in `config.toml` never takes its containers down."""
 
 import json
 import logging

@@ -1,4 +1,4 @@
-"""Agents that keep to `proto/silence.py` are heard again before leaders that keep to it give them up."""
+"""With the timings of `proto/silence.py`, agents reconnect before the leader marks their nodes down."""
 
 import itertools
 from collections.abc import Iterator
@@ -53,7 +53,7 @@ def test_no_blip_takes_a_node_down_whenever_it_begins(
 def test_a_node_whose_manager_died_with_others_finds_the_next_leader_in_time(
     period: float, silent: int, draws: list[float]
 ):
-    """All managers that are silent are asked before the first that answers, and it may have no leader to tell yet."""
+    """All unresponsive managers are tried before the first that answers, which may not know a leader yet."""
     led = period + ELECTION_SECONDS
     heard = next(at for number, (at, _) in enumerate(attempts(period, draws)) if number >= silent and at >= led)
     assert heard + HANDSHAKE_SECONDS <= led + NEW_LEADER_SECONDS + grace_seconds(period)

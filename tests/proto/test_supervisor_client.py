@@ -1,4 +1,4 @@
-"""What pyswarmd keeps in its memory alone is told to each one that takes the place of another."""
+"""State that pyswarmd holds only in memory is resent to each new pyswarmd process."""
 
 import asyncio
 from collections.abc import AsyncIterator
@@ -51,7 +51,7 @@ async def a_supervisor(socket: Path) -> AsyncIterator[None]:
 
 @pytest.fixture(autouse=True)
 def looks(monkeypatch: pytest.MonkeyPatch) -> asyncio.Semaphore:
-    """Released each time it is looked who listens."""
+    """Released each time the socket is polled."""
     looks, look = asyncio.Semaphore(0), supervisor_client._identity
 
     def counted(socket: Path) -> tuple[int, int] | None:

@@ -1,4 +1,4 @@
-"""Text from outside: ten times as much costs at most thirteen times the steps, and a refusal is short."""
+"""Parsers of untrusted text run in linear time (10 times the input, at most 13 times the steps), with short errors."""
 
 import pytest
 from lib.growth import GROWTH_MAX

@@ -29,7 +29,7 @@ async def test_a_task_cancelled_while_it_waits_with_a_deadline_is_cancelled():
             try:
                 await asyncio.Event().wait()
             finally:
-                # Somebody cancels it at the very moment at which its time is up.
+                # It is cancelled exactly when its timeout expires.
                 task = asyncio.current_task()
                 assert task is not None
                 task.cancel()

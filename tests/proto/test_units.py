@@ -1,4 +1,4 @@
-"""Lengths of time, sizes and CPUs read as people write them, and written so that they read back."""
+"""Parsing and formatting of durations, sizes and CPU counts."""
 
 import pytest
 from hypothesis import given

@@ -1,4 +1,4 @@
-"""The text form of unlock keys: as Docker's, and never repeated by what refuses it."""
+"""Unlock keys have Docker's format, and errors never quote them."""
 
 import pytest
 

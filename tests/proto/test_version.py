@@ -1,4 +1,4 @@
-"""Commands tell the version that was built, and what it takes to look that up stays out of the daemons' memory."""
+"""Commands print the built version, and daemons do not load the libraries for looking it up."""
 
 import subprocess
 import sys

@@ -1,4 +1,4 @@
-"""Devices, mounts and security options as people write them, what is wrong with the records, and which GPU is which."""
+"""Parsing and validation of devices, mounts and security options, and GPU selection."""
 
 import pytest
 

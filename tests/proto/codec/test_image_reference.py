@@ -1,4 +1,4 @@
-"""Image references: what people type, and what they are told when it is none."""
+"""Image references: normalization, and the errors for invalid ones."""
 
 import pytest
 from hypothesis import given

@@ -1,4 +1,4 @@
-"""Where on its loopback a machine asks for names."""
+"""Finding the host's loopback DNS server in resolv.conf."""
 
 import pytest
 

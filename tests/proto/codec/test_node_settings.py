@@ -1,4 +1,4 @@
-"""`config.toml`: what it may hold, and what its administrator is told of a mistake."""
+"""`config.toml`: its valid settings, and the errors for invalid ones."""
 
 import re
 import tomllib

@@ -1,4 +1,4 @@
-"""Go's templates, as people know them from Docker."""
+"""The Go template engine behind `--format`."""
 
 import pytest
 from hypothesis import given

@@ -1,4 +1,4 @@
-"""Specs are judged by Swarm's rules, all problems at once, each with a remedy."""
+"""Specs are validated by Swarm's rules: all problems at once, each with a remedy."""
 
 from collections.abc import Mapping
 from typing import Any

@@ -1,4 +1,4 @@
-"""What is refused of networks, of services' references to them, and of the cluster's settings for them."""
+"""Validation of networks, of services' network attachments, and of the cluster's network settings."""
 
 from typing import Any
 

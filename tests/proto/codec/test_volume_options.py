@@ -1,4 +1,4 @@
-"""What a volume's options may say, and which volumes keep a service on its node."""
+"""Valid volume options, and which volumes pin a service to its node."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""What a client is told when a call fails, and how a pool of managers moves on."""
+"""The errors of failed calls, and failover in a pool of managers."""
 
 import asyncio
 import socket
@@ -77,7 +77,7 @@ async def test_a_server_that_does_not_answer_in_time_is_named(worker: Path):
 
 
 async def test_an_answer_may_be_as_long_as_a_large_cluster_makes_it_but_no_request(ca: ClusterCA, tmp_path: Path):
-    """Whoever had more than 16 MiB of configs, or 80,000 tasks, could not list them."""
+    """With more than 16 MiB of configs, or 80,000 tasks, listing them used to fail."""
     greeter = Greeter("x" * (MESSAGE_MAX_BYTES + 1))
     async with (
         serving(ca.issue(tmp_path / "m1", "m1", Role.MANAGER), greeter) as address,
@@ -159,7 +159,7 @@ async def test_a_manager_whose_certificate_is_out_of_time_makes_one_look_at_the_
 
 
 class Managers:
-    """Three managers, of which a test says which ones run."""
+    """Three managers, which a test can start and stop."""
 
     def __init__(self, ca: ClusterCA, directory: Path, worker: Path) -> None:
         self.greeters = [Greeter(f"m{n}") for n in range(3)]

@@ -227,7 +227,7 @@ async def test_a_call_that_the_leader_no_longer_could_serve_is_served_by_its_suc
 
 
 async def test_a_call_waits_while_the_leader_that_is_known_has_died(world: World):
-    """For as long as nobody has missed it yet: nothing was sent, so nothing can have been done."""
+    """Its death has not been detected yet: nothing was sent, so nothing can have been done."""
     follower = world["m2"]
     follower.leader = "127.0.0.1:1"
     async with connect(follower.address, world.worker) as channel:
@@ -354,7 +354,7 @@ async def test_a_caller_that_goes_away_ends_the_call_at_the_leader(world: World)
 
 
 async def test_strangers_are_handed_on_as_strangers(world: World):
-    """The bootstrap port has its own forwarder; the leader's bootstrap port trusts nobody's word about the caller."""
+    """The bootstrap port has its own forwarder; the leader's bootstrap port ignores a forwarded caller identity."""
     leader, follower = world["m1"], world["m2"]
     async with serving(leader.certificates, leader.greeter, door=Door.BOOTSTRAP) as address:
         root = world.ca.root.certificate_pem.encode()

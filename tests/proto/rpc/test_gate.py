@@ -1,4 +1,4 @@
-"""Who may call what is decided in front of every method, on real sockets with real TLS; refusals are logged."""
+"""Every method is authorized, on real sockets with real TLS, and refusals are logged."""
 
 import asyncio
 import errno
@@ -256,7 +256,7 @@ async def test_a_forwarded_caller_is_refused(
     assert len(_refusals(caplog)) == 1
 
 
-# -- the other doors
+# -- the other listeners
 
 
 async def test_the_bootstrap_door_serves_strangers_what_is_for_strangers_and_nothing_else(
@@ -271,7 +271,7 @@ async def test_the_bootstrap_door_serves_strangers_what_is_for_strangers_and_not
             for call in (renew, info):
                 with pytest.raises(PermissionDenied, match="a caller without a certificate"):
                     await call(channel)
-        # A certificate changes nothing here: the door does not ask for one.
+        # A certificate changes nothing here: the listener does not request one.
         async with connect(address, certificates) as channel:
             with pytest.raises(PermissionDenied, match="a caller without a certificate"):
                 await info(channel)

@@ -1,4 +1,4 @@
-"""Who cannot finish a TLS handshake with a daemon is named in its log, with the cause."""
+"""A failed TLS handshake is logged with its peer and cause."""
 
 import socket
 import ssl

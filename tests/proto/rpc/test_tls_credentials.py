@@ -69,7 +69,7 @@ async def test_a_client_of_ours_does_not_speak_tls_1_2(ca: ClusterCA, tmp_path: 
 
 
 async def test_a_workers_certificate_cannot_serve(ca: ClusterCA, tmp_path: Path):
-    """The server's name is the role: whoever may join as a worker must not be able to pose as a manager."""
+    """The server name is the role, so that a worker cannot impersonate a manager."""
     impostor = ca.issue(tmp_path / "w1", "w1", Role.WORKER)
     async with serving(impostor, Greeter()) as address, connect(address, impostor) as channel:
         with pytest.raises(Unreachable, match="not a manager's"):

@@ -1,4 +1,4 @@
-"""Spellings that public projects' files have, and what Docker makes of them."""
+"""Syntax found in public projects' Compose files, and how Docker interprets it."""
 
 from typing import Any
 

@@ -1,4 +1,4 @@
-"""`depends_on` in all its spellings, what can never be, and what Docker is given of it."""
+"""`depends_on` in every syntax, unsatisfiable dependencies, and the output for Docker."""
 
 from typing import Any
 

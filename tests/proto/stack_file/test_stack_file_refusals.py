@@ -1,4 +1,4 @@
-"""Whatever is wrong with a stack file is told with file, line and column, and what to do about it."""
+"""Every error in a stack file is reported with file, line, column and a remedy."""
 
 import re
 

@@ -1,4 +1,4 @@
-"""A stack file becomes the services it describes, with Swarm's defaults for what it does not say."""
+"""A stack file becomes the services it describes, with Swarm's defaults for missing keys."""
 
 import re
 from collections.abc import Mapping

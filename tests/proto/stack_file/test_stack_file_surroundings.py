@@ -1,4 +1,4 @@
-"""Name servers, hosts, kernel settings and limits in a stack file."""
+"""DNS servers, extra hosts, sysctls and ulimits in a stack file."""
 
 import re
 

@@ -1,4 +1,4 @@
-"""Which containers and images a list has, and what it says of them."""
+"""The filters and rows of Docker's container and image lists."""
 
 import json
 from functools import partial

@@ -1,4 +1,4 @@
-"""Dockerfiles are read as BuildKit's own parser reads them, and what is wrong is shown where it stands."""
+"""Dockerfiles are parsed as BuildKit parses them, and errors show their location."""
 
 from contextlib import suppress
 
