@@ -1,7 +1,7 @@
-"""The calls of one connection to `POST /grpc`. All that are not named here are answered with Unimplemented.
+"""BuildKit's Control and LLBBridge services, for one connection to `POST /grpc`. Other methods are Unimplemented.
 
-Control/Solve gives an order and stays open. LLBBridge/Solve then names the Dockerfile, and all of the build happens
-within it; LLBBridge/Return ends the order.
+Control/Solve starts a job and stays open. LLBBridge/Solve then names the Dockerfile, and the whole build runs within
+that call. LLBBridge/Return ends the job.
 """
 
 import os
@@ -33,7 +33,7 @@ from pyswarm.proto.version import VERSION
 log = get_logger(__name__)
 
 _ENDED_MAX: Final = 64
-"""So many orders are kept for a client that asks for their progress only when they are over."""
+"""How many finished jobs are retained, for a client that requests their status only after they have ended."""
 _OF_GATEWAY: Final = (
     "solve.base", "return", "returnmap", "proto.refarray", "reference.output", "importcaches", "frontend.inputs",
     "gateway.solve.evaluate", "gateway.evaluate", "statfile",
@@ -59,13 +59,13 @@ class Control:
             try:
                 await self._node.runtime.RemoveImage(runtime_pb2.RemoveImageRequest(reference=name))
             except SwarmError as error:
-                log.debug("an image that was kept for a client is not removed", name=name, reason=error.message)
+                log.debug("failed to remove a temporary build context image", name=name, reason=error.message)
 
     def handlers(self) -> list[Any]:
         control = {
             "Solve": single(self._order, kit.Order),
             "Status": streamed(self._follow, kit.Named),
-            # Bake opens one for a directory that several targets have.
+            # Bake opens a session for a directory that several targets share.
             "Session": piped(partial(keep_session, self._node)),
             "ListWorkers": single(self._workers, kit.Nothing),
             "Info": single(self._about, kit.Nothing),
@@ -103,7 +103,7 @@ class Control:
         if job.failure is not None:
             raise Failed(kit.Failure.FromString(job.failure))
         result = job.result
-        # The id for both, as of an engine without containerd's store: `docker run` takes it.
+        # Use the image id for both, as Docker does without the containerd store: `docker run` accepts it.
         facts = {"containerimage.digest": result.image_id, "containerimage.config.digest": result.image_id}
         return kit.Outcome(facts={k: v for k, v in (facts | {"image.name": ",".join(result.names)}).items() if v})
 
@@ -124,8 +124,8 @@ class Control:
         if has_output:
             result = job.result = await self._solve(job, job.order, wish)
         else:
-            # Bake wants no output of a target that is only the context of others. They find it as an image, which
-            # lasts as long as this connection.
+            # Bake requests no output for a target that is only a context of other targets. They get it as an image,
+            # which exists for as long as this connection.
             self._lent_names.append(f"pyswarm-context:{secrets.token_hex(6)}")
             order = kit.Order(exporters=[kit.Choice(kind="moby", options={"name": self._lent_names[-1]})])
             order.MergeFrom(job.order)
@@ -133,11 +133,13 @@ class Control:
         return kit.Granted(result=kit.Result(handle=kit.Handle(id=build, graph=graph_of(result.image_id))))
 
     async def _evaluate(self, *_: object) -> kit.Nothing:
-        """A result is never handed out before it is built."""
+        """Nothing to do: a result is only returned after it is built."""
         return kit.Nothing()
 
     async def _look(self, *_: object) -> kit.Nothing:
-        """Buildx builds no repository until it has looked for a policy in it. The build says that none is applied."""
+        """Buildx checks a repository for a policy file before building it. The build reports that no policy
+        is applied.
+        """
         raise NotFound("not found: the files of a context are not shown to clients", remedy="")
 
     async def _farewell(self, farewell: kit.Farewell, build: str) -> kit.Nothing:
@@ -163,7 +165,7 @@ class Control:
         return kit.About(release=_RELEASE)
 
     async def _workers(self, *_: object) -> kit.Workers:
-        """Without the label of a snapshotter, buildx expects images in the engine's store, and pushes them itself."""
+        """Without a snapshotter label, buildx expects images in the engine's store, and pushes them itself."""
         machine = os.uname()
         platform = kit.Platform(os="linux", architecture=_ARCHITECTURES.get(machine.machine, machine.machine))
         worker = kit.Worker(id="pyswarm", platforms=[platform], release=_RELEASE)
@@ -196,10 +198,10 @@ class Control:
 
 
 async def host_gateway(node: Node) -> str:
-    """Return what `--add-host NAME:host-gateway` stands for; nothing while the worker does not say."""
+    """Return the address for `--add-host NAME:host-gateway`, or "" if the worker does not provide it."""
     try:
         found = await node.local_networks.ListLocalNetworks(local_pb2.ListLocalNetworksRequest(networks=["bridge"]))
     except SwarmError as error:
-        log.info("the gateway of the bridge is not known", reason=error.message)
+        log.info("failed to get the gateway of the bridge network", reason=error.message)
         return ""
     return next((subnet.gateway for network in found.networks for subnet in network.subnets), "")

@@ -1,4 +1,4 @@
-"""Make gRPC's handlers of plain methods. Failures go out with the details from which clients print an excerpt."""
+"""Wrap plain methods as gRPC handlers. Errors carry the status details from which clients print a source excerpt."""
 
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import aclosing, asynccontextmanager
@@ -33,7 +33,7 @@ async def _failing(context: Any) -> AsyncIterator[None]:
 
 
 def single(method: Callable[[Any, str], Awaitable[Message]], kind: type[Message]) -> Any:
-    """`method` is also told which build the call belongs to."""
+    """`method` also receives the id of the build that the call belongs to."""
 
     async def handle(data: bytes, context: Any) -> bytes:
         async with _failing(context):
@@ -53,7 +53,7 @@ def streamed(method: Callable[[Any], AsyncGenerator[Message, None]], kind: type[
 
 
 def piped(method: Callable[[Mapping[str, str], Pipe], Awaitable[None]]) -> Any:
-    """For a call that stands for a connection. `method` is given its headers."""
+    """For a bidirectional call that tunnels a connection. `method` receives the call's metadata."""
 
     async def handle(_: object, context: Any) -> None:
         async with _failing(context):

@@ -1,4 +1,4 @@
-"""One order of a client's, which several of its calls work on: one gives it, one follows it, others carry it out."""
+"""The state of one Solve request, shared by the client's calls: Control/Solve, Status and those of LLBBridge."""
 
 import asyncio
 from collections.abc import AsyncGenerator
@@ -17,14 +17,14 @@ class Job:
         self.order = order
         self.result = pb.BuildResult()
         self.failure: bytes | None = None
-        """A kit.Failure with which the client has ended it."""
+        """The serialized error with which the client ended the job."""
         self.is_over = asyncio.Event()
         self._news: asyncio.Queue[kit.Progress] = asyncio.Queue(_WAITING_MAX)
         self._changed = asyncio.Event()
         self._is_followed = False
 
     async def tell(self, progress: kit.Progress) -> None:
-        """Waits for a client that follows. For one that does not, only the first news are kept."""
+        """Queue a progress update. Blocks on a slow follower; without a follower, only the first updates are kept."""
         if self._is_followed or not self._news.full():
             await self._news.put(progress)
             self._changed.set()
@@ -34,12 +34,12 @@ class Job:
         self._changed.set()
 
     async def fail_when_over(self) -> None:
-        """For beside the work on it."""
+        """Raise once the job has ended. Run it alongside the build, to cancel that."""
         await self.is_over.wait()
-        raise FailedPrecondition("the build was called off", remedy="")
+        raise FailedPrecondition("the build was canceled", remedy="")
 
     async def follow(self) -> AsyncGenerator[kit.Progress, None]:
-        """Yield its news until it is over, all that waits in one."""
+        """Yield progress until the job ends, merging the queued updates into batches."""
         self._is_followed = True
         try:
             while not (self.is_over.is_set() and self._news.empty()):

@@ -1,4 +1,7 @@
-"""Join a client's connection to gRPC, which cannot adopt one: through a socket that lasts until both ends have met."""
+"""Bridge a client's hijacked connection to gRPC, which cannot adopt an existing one.
+
+The bytes are spliced through a temporary unix socket, whose path exists only until both ends are connected.
+"""
 
 import asyncio
 import os
@@ -31,7 +34,7 @@ _OF_CHANNEL: Final = (
 
 
 class Pipe(Protocol):
-    """As a Wire."""
+    """A byte stream with the `read` and `write` of a Wire."""
 
     async def read(self) -> bytes: ...
     async def write(self, data: bytes) -> None: ...
@@ -39,7 +42,7 @@ class Pipe(Protocol):
 
 @contextmanager
 def _private_path(parent: Path) -> Iterator[str]:
-    """Yield a short path in a directory of mode 0700. No other socket ever has it, so gRPC cannot reconnect to one."""
+    """Yield a short path in a directory of mode 0700. The path is never reused, so gRPC cannot reconnect to another."""
     folder = Path(tempfile.mkdtemp(prefix="buildkit-", dir=parent))
     with ExitStack() as kept:
         kept.callback(shutil.rmtree, folder)
@@ -49,7 +52,7 @@ def _private_path(parent: Path) -> Iterator[str]:
 
 
 async def serve(wire: Wire, handlers: Sequence[Any], parent: Path) -> None:
-    """Answer the calls of one connection until it ends; those under way are cancelled then."""
+    """Serve gRPC on one connection until it ends, then cancel the calls in progress."""
     server = grpc.aio.server(handlers=handlers, options=(*_OPTIONS, *_OF_SERVER))
     with socket.socket(socket.AF_UNIX) as own:
         own.setblocking(False)
@@ -66,7 +69,7 @@ async def serve(wire: Wire, handlers: Sequence[Any], parent: Path) -> None:
 
 @asynccontextmanager
 async def calling(parent: Path) -> AsyncIterator[tuple[grpc.aio.Channel, socket.socket]]:
-    """Yield a channel, and the socket at which its bytes come out."""
+    """Yield a gRPC channel, and the socket that carries its traffic."""
     channel = None
     try:
         with _private_path(parent) as path, socket.socket(socket.AF_UNIX) as listener:
@@ -75,7 +78,7 @@ async def calling(parent: Path) -> AsyncIterator[tuple[grpc.aio.Channel, socket.
             listener.listen(1)
             listener.setblocking(False)
             channel = grpc.aio.insecure_channel(f"unix:{path}", (*_OPTIONS, *_OF_CHANNEL))
-            # At once: clients give up on a session that does not greet them.
+            # Connect immediately: clients abandon a session that sends no HTTP/2 preface.
             channel.get_state(try_to_connect=True)
             async with asyncio.timeout(_MEETING_SECONDS):
                 own, _ = await asyncio.get_running_loop().sock_accept(listener)
@@ -83,12 +86,13 @@ async def calling(parent: Path) -> AsyncIterator[tuple[grpc.aio.Channel, socket.
             yield channel, own
     finally:
         if channel is not None:
-            # With time to spare, calls fail by the closed socket. Without, their callers would seem to be cancelled.
+            # With a grace period, calls fail on the closed socket. Without one, their callers would appear to be
+            # cancelled.
             await channel.close(_MEETING_SECONDS)
 
 
 async def splice(wire: Pipe, own: socket.socket) -> None:
-    """Return when either side has ended."""
+    """Copy bytes in both directions until either side closes."""
     loop = asyncio.get_running_loop()
 
     async def inward() -> None:

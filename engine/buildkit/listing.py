@@ -1,4 +1,4 @@
-"""Files as BuildKit's clients list them, and which of them they are asked for (pure)."""
+"""File listings of BuildKit's FileSync protocol: Go file modes, filter patterns and path lookup (pure)."""
 
 import posixpath
 import stat
@@ -30,7 +30,7 @@ _PATTERNS_BYTES_MAX: Final = 1 << 18
 
 
 def unix_mode(mode: int) -> int:
-    """What is of no known kind is a socket, which no build takes."""
+    """Convert a Go file mode. An unknown type becomes a socket, which builds never accept."""
     special = sum(bit for go, bit in _SPECIAL.items() if mode & go)
     return _KINDS.get(mode & _KIND_BITS, stat.S_IFSOCK) | special | mode & 0o777
 
@@ -40,14 +40,14 @@ def go_mode(mode: int) -> int:
 
 
 class Sieve(NamedTuple):
-    """Of a context: the patterns of its ignore file, and those of the paths that are needed (none: all)."""
+    """A context's filter: `without` are the patterns of its ignore file, `only` the paths needed (empty: all)."""
 
     without: Sequence[str] = ()
     only: Sequence[str] = ()
 
     @property
     def is_the_clients(self) -> bool:
-        """Whether `without` can travel in headers, which are ASCII. If not, the client lists all and `kept` chooses."""
+        """Whether `without` fits in ASCII headers. If not, the client lists everything and the engine filters."""
         return _fit(self.without)
 
     def headers(self) -> list[tuple[str, str]]:
@@ -59,7 +59,7 @@ class Sieve(NamedTuple):
         ]
 
     def kept(self, files: Sequence[kit.File]) -> list[int]:
-        """Return the places of those that are not ignored."""
+        """Return the indexes of the files that are not ignored."""
         children: dict[str, list[tuple[str, bool]]] = {}
         places = {}
         for place, file in enumerate(files):
@@ -83,13 +83,13 @@ def _ignored(pattern: str) -> str:
 
 
 def _is_followed(name: str) -> bool:
-    """Whether clients surely read a name of a pattern as the builder does. For the others all of the folder comes."""
+    """Whether clients surely interpret this pattern component as the builder does. If not, request its whole parent."""
     is_odd = "**" in name or any(letter in name for letter in "\\[]!") or name != name.strip()
     return name.isascii() and name.isprintable() and not is_odd
 
 
 def place_of(path: str, files: Sequence[kit.File]) -> int | None:
-    """Return where the regular file is that a path leads to; links stay within the listed directory."""
+    """Return the index of the regular file that a path resolves to. Links stay within the listed directory."""
     places: Mapping[bytes, int] = {file.path: place for place, file in enumerate(files)}
     rest, reached, links = path.encode().split(b"/")[::-1], b"", 0
     while rest and links <= _LINKS_MAX and len(reached) <= _PATH_BYTES_MAX:

@@ -1,4 +1,4 @@
-"""What one connection of a client offers and another looks for, whichever comes first."""
+"""Rendezvous between a client's connections: one registers a value and another waits for it, in either order."""
 
 import asyncio
 from collections.abc import Iterator
@@ -45,7 +45,7 @@ class Meeting(Generic[T]):
             del self.offers[key]
 
     async def find(self, key: str) -> T:
-        """Raises NotFound when it does not come soon."""
+        """Wait for the key to be registered. Raises NotFound on timeout."""
         try:
             async with asyncio.timeout(WAITING_SECONDS):
                 while key not in self.offers:
@@ -58,7 +58,7 @@ class Meeting(Generic[T]):
 
 @dataclass(frozen=True)
 class Meetings:
-    """Of one engine. The last two are for builds by `POST /build`."""
+    """The engine's BuildKit state. `builds` and `uploads` are for builds through `POST /build`."""
 
     sessions: Meeting["Session"] = field(default_factory=lambda: Meeting("session"))
     builds: Meeting["Job"] = field(default_factory=lambda: Meeting("build"))

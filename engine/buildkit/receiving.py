@@ -1,4 +1,4 @@
-"""Take files from a directory of the client's: a few small ones whole, or a context as the builder asks for it."""
+"""BuildKit's FileSync: fetch files from a client's directory, either a few small files or a build context."""
 
 import asyncio
 import stat
@@ -15,12 +15,12 @@ from pyswarm.proto.v1 import build_pb2 as pb
 from pyswarm.proto.v1 import buildkit_pb2 as kit
 
 LIST_BYTES_MAX: Final = 128 << 20
-"""Of a context's list, as it is counted below: a million files of usual names."""
+"""Size limit for a context's listing, as counted below: about a million files with typical names."""
 SMALL_BYTES_MAX: Final = 4 << 20
 
 _FILE_BYTES: Final = 64
 _KEPT_FILE_BYTES: Final = 512
-"""What a file counts for beside its names, in a list that is handed on and in one that is kept here."""
+"""The overhead counted per file besides its names: in a listing that is forwarded, and in one held in memory."""
 _BATCH_BYTES: Final = 256 * 1024
 _Packet = kit.Packet
 
@@ -39,7 +39,7 @@ class Directory:
             yield stream
 
     async def read(self, *paths: str) -> dict[str, bytes]:
-        """Return those of some small files that are there."""
+        """Return the contents of those of these small files that exist."""
         with self._opened(Sieve(only=paths)) as stream:
             files = await _all_listed(stream)
             places = {path: place for path in paths if (place := place_of(path, files)) is not None}
@@ -55,7 +55,9 @@ class Directory:
         return {path: bytes(texts[place]) for path, place in places.items()}
 
     async def hand_on(self, sieve: Sieve, send: Send, wanted: Callable[[], Awaitable[Sequence[int]]]) -> None:
-        """Answer the builder's question for files. It checks their paths, and that their sizes are as listed."""
+        """Serve the builder's request for files. The builder validates their paths, and their sizes against the
+        listing.
+        """
         with self._opened(sieve) as stream:
             places: Sequence[int]
             if sieve.is_the_clients:
@@ -95,7 +97,7 @@ async def _listed(stream: Stream[kit.Packet], file_bytes: int = _FILE_BYTES) -> 
 
 async def _all_listed(stream: Stream[kit.Packet]) -> list[kit.File]:
     async with aclosing(_listed(stream, _KEPT_FILE_BYTES)) as files:
-        # Copies, without extended attributes and whatever else has come with them.
+        # Copy the fields, dropping extended attributes and anything else that came with them.
         return [
             kit.File(path=each.path, mode=each.mode, size=each.size, modified_ns=each.modified_ns, link=each.link)
             async for each in files
@@ -103,9 +105,9 @@ async def _all_listed(stream: Stream[kit.Packet]) -> list[kit.File]:
 
 
 async def _hand_on_list(files: AsyncGenerator[kit.File, None], send: Send) -> int:
-    """Return how many there are."""
+    """Send the listing to the builder in batches; return the number of files."""
     answer, size, count = pb.BuildAnswer(), 0, 0
-    sizes: dict[int, int] = {}  # by the hash of a path: some clients list a file's later names without its size
+    sizes: dict[int, int] = {}  # by path hash: some clients list a file's later hard links without a size
     async with aclosing(files):
         async for file in files:
             mode = unix_mode(file.mode)
@@ -139,12 +141,12 @@ async def _contents(
         while open_:
             packet = await _heard(stream, _Packet.DATA)
             if packet.place not in open_:
-                raise faulty(f"{stream.what}: a file has come that nobody has asked for")
+                raise faulty(f"{stream.what}: the client sent a file that was not requested")
             if data := packet.data:
                 await take(packet.place, data)
             else:
                 open_.remove(packet.place)
-        # A write that is cancelled takes the whole call with it.
+        # Cancelling a write would cancel the whole call.
         await has_asked.wait()
 
     await beside(receive(), ask)
@@ -153,7 +155,10 @@ async def _contents(
 
 
 class _Pieces:
-    """Clients send 32 KiB at a time, and several files at once. `entries`: the builder's numbers by the client's."""
+    """Batches file data, which clients send in 32 KiB chunks, for several files at once.
+
+    `entries` maps the client's file indexes to the builder's.
+    """
 
     def __init__(self, entries: Mapping[int, int], send: Send) -> None:
         self.entries = entries

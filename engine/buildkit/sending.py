@@ -1,4 +1,4 @@
-"""Give a client what `--output` asks for: an archive as it is, or its files one by one."""
+"""BuildKit's FileSend: deliver the result of `--output` to the client, as an archive or file by file."""
 
 import asyncio
 import os
@@ -27,7 +27,7 @@ _Packet = kit.Packet
 
 
 class _Member(NamedTuple):
-    """`listed` is a kit.File, which takes a tenth of the memory as bytes."""
+    """`listed` is the file's serialized Stat message, which takes a tenth of the memory of the parsed one."""
 
     listed: bytes
     start: int
@@ -49,7 +49,7 @@ async def send_archive(session: Session, exporter: int, pieces: AsyncIterable[by
 
 
 async def send_files(session: Session, exporter: int, archive: IO[bytes]) -> None:
-    """`archive` is a plain tar of the builder's."""
+    """`archive` is an uncompressed tar from the builder."""
     members = await asyncio.to_thread(_members, archive)
     with session.stream(_METHOD, _Packet, _WHAT, [(_WHICH, str(exporter))]) as stream:
         for member in members:
@@ -69,7 +69,7 @@ async def send_files(session: Session, exporter: int, archive: IO[bytes]) -> Non
 
 
 def _members(archive: IO[bytes]) -> list[_Member]:
-    """Return them in the order that clients insist on: by names, a directory with all in it before the next."""
+    """Return the members in the order that clients require: by name, with a directory's contents before its sibling."""
     found: dict[bytes, _Member] = {}
     archive.seek(0)
     with tarfile.open(fileobj=archive, mode="r:") as tar:
@@ -77,7 +77,7 @@ def _members(archive: IO[bytes]) -> list[_Member]:
             tar.members.clear()  # type: ignore[attr-defined]
             if not (path := _path(each.name)):
                 continue
-            # A hard link becomes a file of its own.
+            # A hard link becomes a separate file.
             _, start, size = found[_path(each.linkname)] if each.islnk() else (b"", each.offset_data, each.size)
             file = kit.File(
                 path=path, mode=go_mode(_KINDS.get(each.type, stat.S_IFREG) | stat.S_IMODE(each.mode)), uid=each.uid,

@@ -1,4 +1,4 @@
-"""A client's session, on which the engine is the caller. Files: receiving.py and sending.py."""
+"""A BuildKit client's session, on which the engine makes the calls. File transfer: receiving.py and sending.py."""
 
 import asyncio
 import base64
@@ -17,7 +17,7 @@ from pyswarm.proto.v1 import buildkit_pb2 as kit
 from pyswarm.proto.v1 import runtime_pb2
 
 SILENCE_SECONDS: Final = 600.0
-"""A client may have to look at a great many files first, or ask for a passphrase."""
+"""A client may have to scan a great many files first, or prompt for a passphrase."""
 SECRET_BYTES_MAX: Final = 500 * 1024
 ID_HEADER: Final = "x-docker-expose-session-uuid"
 
@@ -53,7 +53,7 @@ def faulty(message: str) -> SwarmError:
 
 
 class Stream(Generic[M]):
-    """One task may read while another writes. Raises SwarmError: NotFound for what the client does not offer."""
+    """One task may read while another writes. Raises SwarmError; NotFound if the client does not provide the item."""
 
     def __init__(self, call: Any, kind: type[M], what: str) -> None:
         self._call = call
@@ -61,7 +61,7 @@ class Stream(Generic[M]):
         self.what = what
 
     async def read(self, seconds: float | None = SILENCE_SECONDS) -> M | None:
-        """Return None after the last."""
+        """Return None at the end of the stream."""
         with _failures(self.what):
             async with asyncio.timeout(seconds):
                 data = await self._call.read()
@@ -81,7 +81,7 @@ class Stream(Generic[M]):
             await self._call.done_writing()
 
     async def finish(self) -> None:
-        """Return when the client has taken all, and is content."""
+        """Close the sending side, and wait until the client has accepted everything."""
         await self.end_writing()
         if await self.read() is not None:
             raise faulty(f"{self.what}: the client goes on after the end")
@@ -91,12 +91,12 @@ class Session:
     """`key` is the same whenever a client builds the same directory."""
 
     def __init__(self, channel: grpc.aio.Channel, key: str) -> None:
-        self._channel: Any = channel  # its stubs of types insist on serializers
+        self._channel: Any = channel  # its type stubs insist on serializers
         self.key = key
 
     @contextmanager
     def stream(self, method: str, kind: type[M], what: str, metadata: Sequence[tuple[str, str]]) -> Iterator[Stream[M]]:
-        """`what` begins the words of its failures."""
+        """`what` is the prefix of the stream's error messages."""
         for _, value in metadata:
             if not (value.isascii() and value.isprintable()):
                 raise InvalidArgument(f"{what}: {value!r} cannot be asked for", remedy="Use a name in ASCII.")
@@ -135,10 +135,10 @@ class Session:
         try:
             return await self._ask("/moby.sshforward.v1.SSH/CheckAgent", name, kit.Nothing, "ssh") is not None
         except FailedPrecondition:
-            return False  # clients have no status for an id that they lack
+            return False  # clients return no specific status for an unknown id
 
     async def upload(self, path: str) -> AsyncGenerator[bytes, None]:
-        """Yield what the client has on its standard input."""
+        """Yield the context that the client reads from its standard input."""
         metadata = [("urlpath", path), ("urlhost", "buildkit-session")]
         with self.stream("/moby.upload.v1.Upload/Pull", kit.Piece, "failed to read the context", metadata) as stream:
             while (piece := await stream.read()) is not None:
@@ -146,7 +146,7 @@ class Session:
 
 
 async def keep_session(node: Node, headers: Mapping[str, str], pipe: joining.Pipe) -> None:
-    """Let builds find the session that `headers` name, until its connection ends. Raises SwarmError."""
+    """Register the session named in `headers` for builds, until its connection ends. Raises SwarmError."""
     name = headers.get(ID_HEADER, "")
     key = headers.get("x-docker-expose-session-sharedkey") or name
     async with joining.calling(node.paths.run) as (channel, own):

@@ -1,4 +1,4 @@
-"""One build for a client: its Dockerfile is fetched, the runtime builds, and the client gets its outputs."""
+"""Solve one build for a client: fetch its Dockerfile, build in the runtime, and export the outputs."""
 
 import asyncio
 import os
@@ -32,7 +32,7 @@ class Failed(Exception):
 
 
 class Solving:
-    """`tell` may wait while the client is slow. `archive` has the context where the session has not."""
+    """`publish` may block while the client is slow. `archive` provides the context if the session does not."""
 
     def __init__(
         self,
@@ -58,7 +58,7 @@ class Solving:
             self._request = wishes.request
             with roomy_heap(), ExitStack() as kept:
                 if wishes.request.exports_files:
-                    # A client asks for files in an order of its own. No name: nothing is left of it whatever happens.
+                    # Clients request files in any order. The file has no name, so it is never left behind.
                     self._exported = kept.enter_context(tempfile.TemporaryFile(dir=self._node.paths.root, buffering=0))
                 offered = await self._prepare(wishes, session)
                 result = await Answering(self._node, offered).build(wishes.request, self._hear)
@@ -93,7 +93,7 @@ class Solving:
         return Directory(await self._node.buildkit.sessions.find(source.session), source.name)
 
     async def _read_dockerfile(self, source: Source) -> bytes | None:
-        """Put it into the request. Return the ignore file that is named after it."""
+        """Store the Dockerfile in the request. Return its `<name>.dockerignore`, if there is one."""
         name = self._request.dockerfile
         names = (name, "dockerfile") if name == "Dockerfile" else (name,)
         found = await (await self._directory(source)).read(*names, f"{name}.dockerignore")

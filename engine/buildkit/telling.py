@@ -1,4 +1,4 @@
-"""A build's news and its failure as BuildKit's clients show them (pure)."""
+"""Convert build progress and errors to BuildKit's status messages and error details (pure)."""
 
 import hashlib
 import re
@@ -13,7 +13,7 @@ from pyswarm.proto.v1 import buildkit_pb2 as kit
 
 _News = pb.BuildNews
 _UNKNOWN: Final = 2
-"""gRPC's status. For most others clients have words or doings of their own."""
+"""gRPC's UNKNOWN status. Clients have their own messages or handling for most other codes."""
 _PLACED: Final = re.compile(r"([0-9]{1,9}):[0-9]{1,9}: ")
 _EXCERPT: Final = "github.com/moby/buildkit/errdefs.Source+json"
 _SHOWN_BYTES_MAX: Final = 256 * 1024
@@ -25,7 +25,11 @@ def moment(seconds: float) -> kit.Moment:
 
 
 class Steps:
-    """`build` sets them apart from those of other builds on the same screen. The engine's own have numbers below 1."""
+    """Tracks a build's steps as BuildKit vertexes.
+
+    `build` makes their digests differ from those of other builds in the same display. The engine's own steps have
+    numbers below 1.
+    """
 
     def __init__(self, build: str) -> None:
         self._build = build
@@ -43,7 +47,7 @@ class Steps:
         if news.kind == _News.OUTPUT:
             return kit.Progress(outputs=[kit.Output(step=step.id, at=at, stream=1 + news.is_stderr, data=news.data)])
         if news.kind == _News.STATUS:
-            # Clients add that word.
+            # Clients append " done" themselves.
             text = news.text.removesuffix(" done")
             return kit.Progress(notes=[kit.Note(text=text, step=step.id, at=at, begun=at, ended=at)])
         if news.kind != _News.BEGUN:
@@ -54,11 +58,11 @@ class Steps:
         return kit.Progress(steps=[step])
 
     def warned(self, text: str) -> kit.Progress:
-        """Clients show only the warnings of a step."""
+        """Clients show only warnings that belong to a vertex."""
         return kit.Progress(cautions=[kit.Caution(step=self._first, level=1, text=text.encode())])
 
     def given_up(self, now: float) -> kit.Progress:
-        """End those that are under way. Clients show these very words as CANCELED."""
+        """End the running vertexes. Clients display exactly this error text as CANCELED."""
         steps, self._open = self._open.values(), {}
         for step in steps:
             step.ended.CopyFrom(moment(now))
@@ -67,7 +71,7 @@ class Steps:
 
 
 def failure_of(error: SwarmError, name: str = "", text: bytes = b"") -> kit.Failure:
-    """An error at a line of the Dockerfile `name` goes with its `text`, of which clients print an excerpt."""
+    """Convert an error. One at a line of the Dockerfile `name` includes its `text`, so clients can print an excerpt."""
     message, details = error.message, []
     place = _PLACED.match(message, len(name) + 1) if message.startswith(f"{name}:") else None
     lines = text.split(b"\n") if len(text) <= _SHOWN_BYTES_MAX else []

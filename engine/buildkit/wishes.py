@@ -1,4 +1,4 @@
-"""What a client asks of BuildKit, as a request to the builder; and what is refused before anything runs (pure)."""
+"""Translate a BuildKit Solve request into a request to the builder, rejecting what is unsupported (pure)."""
 
 import hashlib
 from collections.abc import Mapping
@@ -15,7 +15,7 @@ from pyswarm.proto.v1 import buildkit_pb2 as kit
 from pyswarm.proto.v1 import types_pb2
 
 UPLOAD: Final = "http://buildkit-session"
-"""How the address of a context begins that the client has on its standard input."""
+"""The URL prefix of a context that the client reads from its standard input."""
 
 _NO_IMAGE: Final = "pyswarm://no-image"
 _OWN_BUILDER: Final = "Use a builder of buildx's own: `docker buildx create --use`."
@@ -23,7 +23,7 @@ _READ: Final = frozenset({
     "add-hosts", "cache-from", "cache-imports", "cmdline", "context", "contextkey", "dockerfilekey", "filename",
     "force-network-mode", "frontend.caps", "image-resolve-mode", "no-cache", "platform", "shm-size", "source", "target",
     "ulimit",
-    # Before a colon.
+    # Prefixes, followed by a colon.
     "attest", "build-arg", "input-metadata", "label", "local-sessionid", "sharedkey", "vcs",
 })  # fmt: skip
 _REFUSED: Final = {
@@ -41,7 +41,7 @@ _HARMLESS: Final = frozenset({
 
 
 class Source(NamedTuple):
-    """A directory of the client's: the id of the session that has it, and what it is called there."""
+    """A client's directory: the id of the session that provides it, and its name in that session."""
 
     session: str
     name: str
@@ -49,21 +49,21 @@ class Source(NamedTuple):
 
 @dataclass(frozen=True)
 class Wishes:
-    """`request` still lacks the Dockerfile's text where that is in the directory `dockerfile`."""
+    """If the Dockerfile is in the directory `dockerfile`, `request` does not have its text yet."""
 
     request: pb.BuildRequest
     dockerfile: Source | None
     directories: Mapping[str, Source]
-    """By the names of their contexts; "" is the main one."""
+    """By context name; "" is the main context."""
     upload: str
-    """The path by which the main context is asked for, if it is an archive."""
+    """The path from which to pull the main context, if it is an archive."""
     exports: Mapping[int, str]
-    """What the client gets, by the numbers of its exporters: local, tar or docker."""
+    """The outputs for the client, by exporter index: local, tar or docker."""
     warnings: tuple[str, ...]
 
 
 def wishes_of(order: kit.Order, wish: kit.Wish, key: str) -> Wishes:
-    """`key` tells the client's directory from others. Raises InvalidArgument."""
+    """`key` distinguishes the client's directory from others. Raises InvalidArgument."""
     options = wish.options
     _refuse(order, wish)
     exporters = list(order.exporters) or [kit.Choice(kind=order.lone_exporter, options=order.lone_options)]
@@ -92,7 +92,7 @@ def wishes_of(order: kit.Order, wish: kit.Wish, key: str) -> Wishes:
     for epoch in filter(None, (each.options.get("source-date-epoch") for each in exporters)):
         request.arguments["SOURCE_DATE_EPOCH"] = epoch
     if wish.frontend == "gateway.v0":
-        # The builder knows which frontends it can stand for.
+        # The builder knows which frontends it can substitute for.
         request.arguments["BUILDKIT_SYNTAX"] = options.get("source") or wish.frontend
 
     def source(name: str) -> Source:
@@ -123,7 +123,7 @@ def wishes_of(order: kit.Order, wish: kit.Wish, key: str) -> Wishes:
 def _refuse(order: kit.Order, wish: kit.Wish) -> None:
     if wish.graph.operations or order.graph.operations or wish.frontend not in ("dockerfile.v0", "gateway.v0"):
         raise InvalidArgument("only Dockerfiles are built here, neither LLB nor other frontends", remedy=_OWN_BUILDER)
-    # For a context from elsewhere buildx always offers a policy, as it cannot know whether there is one in it.
+    # For a remote context buildx always offers a policy session, since it cannot know whether the context has a policy.
     has_policy = order.policy_session and not wish.options.get("context")
     if has_policy or any(each.rules for each in (order.policy, *wish.policies)):
         raise InvalidArgument("policies for a build's sources are not supported", remedy=_OWN_BUILDER)
@@ -182,7 +182,7 @@ def _ulimit(text: str) -> types_pb2.Ulimit:
 
 
 def graph_of(image_id: str) -> kit.Graph:
-    """Return a result as LLB. Bake hands that to the targets that have this one as a context, unread."""
+    """Return a result as an LLB definition. Bake passes it, unread, to the targets that use this one as a context."""
     source = kit.Operation(source=kit.Named(name=IMAGE + image_id if image_id else _NO_IMAGE)).SerializeToString()
     digest = f"sha256:{hashlib.sha256(source).hexdigest()}"
     end = kit.Operation(inputs=[kit.Named(name=digest)]).SerializeToString()
@@ -190,7 +190,9 @@ def graph_of(image_id: str) -> kit.Graph:
 
 
 def is_remote_context(graph: kit.Graph) -> bool:
-    """Whether some LLB is a repository or an address, at most unpacked: buildx looks for a policy in such a context."""
+    """Whether a definition is just a git or HTTP source, possibly unpacked. Buildx checks such a context
+    for a policy.
+    """
     return _lone_source(graph, most=3).startswith(("git://", "http://", "https://"))
 
 

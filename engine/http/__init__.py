@@ -1,4 +1,4 @@
-"""HTTP as Docker's clients speak it: connections, requests, answers, and which route a path means.
+"""The HTTP server for Docker's clients: connections, requests, responses and routing.
 
-It knows of no container and no cluster: those are `routes/`.
+It knows nothing about containers or the cluster; the endpoints are in `routes/`.
 """

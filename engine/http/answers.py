@@ -1,4 +1,4 @@
-"""What a route returns: an answer that is whole, one that is streamed, or the wish to have the connection itself."""
+"""Response types that a route returns: complete, streamed, or hijacked (the route takes over the connection)."""
 
 import enum
 from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Mapping
@@ -28,19 +28,22 @@ class Whole:
 
 
 class WhenGone(enum.Enum):
-    """What becomes of a stream whose client goes away."""
+    """What happens to a streamed response when its client disconnects."""
 
-    NOTICE = "it ends at its next piece; a client that has only ended its own half gets all of it"
-    CANCEL = "it is cancelled at once: it may be silent for ever"
-    FINISH = "it is read to its end: what was asked for is to be done"
+    NOTICE = "it ends at its next chunk; a client that has only half-closed gets all of it"
+    CANCEL = "it is cancelled immediately, since it may be idle forever"
+    FINISH = "it runs to its end, so that the requested operation completes"
 
 
 @dataclass(frozen=True)
 class Streamed:
-    """Status 200, in chunks. The head goes out with the first piece, so a SwarmError before that is still a status:
-    yield b"" to have the head sent. A later one is told by `last_words`; without those the connection is cut.
+    """A chunked response with status 200.
 
-    `feeders` run beside `pieces` for as long as those are read: a generator must not keep a task group across a yield.
+    The headers are sent with the first chunk, so a SwarmError before that still sets the status; yield b"" to send them
+    early. A later error is sent through `format_error`; without that, the connection is cut.
+
+    `feeders` run alongside `chunks` for as long as it is read, because a generator must not hold a task group across a
+    yield.
     """
 
     pieces: AsyncGenerator[bytes, None]
@@ -53,8 +56,10 @@ class Streamed:
 
 @dataclass(frozen=True)
 class Hijacked:
-    """`talk` has the connection once the head is out, and it is closed when that returns. The request's body is never
-    part of what it reads. With `upgrade` the status is 101, and without 200."""
+    """`handler` gets the connection once the headers are sent, and the connection is closed when it returns.
+
+    It never reads the request's body. The status is 101 with `upgrade`, and 200 without.
+    """
 
     talk: Talk
     upgrade: str = ""
@@ -80,7 +85,7 @@ def empty(status: int = 204) -> Whole:
 def progress(
     news: AsyncGenerator[Mapping[str, Any] | None, None], *, when_gone: WhenGone = WhenGone.CANCEL
 ) -> Streamed:
-    """Return the answer of pull, push, load, import and build: an object a line. None has the head sent."""
+    """Return the response of pull, push, load, import and build: one JSON object per line. None sends the headers."""
 
     async def lines() -> AsyncGenerator[bytes, None]:
         async with aclosing(news):
@@ -99,7 +104,7 @@ def stream_type(version: tuple[int, int], *, tty: bool) -> str:
 
 
 def log_answer(pieces: AsyncGenerator[bytes, None], version: tuple[int, int], *, tty: bool, follow: bool) -> Streamed:
-    """Return the answer with a log, whose `pieces` are frames already unless there is a terminal."""
+    """Return a log response. `chunks` must already be multiplexed frames, unless the container has a TTY."""
 
     def failed(words: str) -> bytes:
         said = f"Error grabbing logs: {words}\n".encode()

@@ -1,4 +1,4 @@
-"""Read one request from a connection with h11: its head at once, its body when the route asks for it."""
+"""Read one request from a connection with h11: its head immediately, its body when the route asks for it."""
 
 import asyncio
 from collections.abc import AsyncIterator
@@ -14,23 +14,23 @@ HEAD_SECONDS: Final = 30.0
 """From a head's first byte to its last."""
 
 SILENCE_SECONDS: Final = 600.0
-"""Within a body. It may come from a pipe whose other end takes its time: `docker save | docker load`."""
+"""Idle timeout within a body, which may come from a slow pipe: `docker save | docker load`."""
 
 
 class Incoming:
-    """A request under way. What follows it is left on the wire: the next request, or a hijacked stream's input."""
+    """Reads one request. What follows it stays on the wire: the next request, or a hijacked stream's input."""
 
     def __init__(self, wire: Wire) -> None:
         self._wire = wire
-        # One for each request: answers are written past it, for half of Docker's are no HTTP that h11 would allow.
+        # One parser per request. Responses bypass it, because half of Docker's are not HTTP that h11 would allow.
         self._parser = h11.Connection(h11.SERVER, max_incomplete_event_size=HEAD_BYTES_MAX)
         self._early = b""
         self._one_reader = asyncio.Lock()
         self.awaits_continue = False
         self.has_come = asyncio.Event()
-        """Set when all of it was taken from the wire."""
+        """Set once the whole request has been read from the wire."""
         self.failure: Refused | None = None
-        """Why the body broke off. A call of gRPC that was fed with it ends with other words."""
+        """Why reading the body failed. A gRPC call that was fed from the body fails with a different error."""
 
     async def head(self) -> h11.Request:
         """Raises Refused."""
@@ -46,7 +46,7 @@ class Incoming:
         return head
 
     async def pieces(self) -> AsyncIterator[bytes]:
-        """Yield what is left of the body. Raises Refused when it breaks off."""
+        """Yield the rest of the body. Raises Refused if it is truncated."""
         early, self._early = self._early, b""
         if early:
             yield early
@@ -66,7 +66,7 @@ class Incoming:
             raise
 
     def _at_hand(self) -> bytes:
-        """Return as much of the body as needs no waiting: clients send a tar in chunks of half a kilobyte."""
+        """Return the body data that is already buffered: clients send a tar in chunks of half a kilobyte."""
         pieces = []
         while not self.has_come.is_set() and (event := self._parse()) is not h11.NEED_DATA:
             pieces.append(self._take(event))
@@ -92,7 +92,7 @@ class Incoming:
         try:
             return self._parser.next_event()
         except h11.RemoteProtocolError as error:
-            # What follows the colon is the line itself, which may hold a login.
+            # The text after the colon is the offending line, which may contain credentials.
             reason = str(error).partition(":")[0]
             if error.error_status_hint == 431:
                 reason = f"a head may have {HEAD_BYTES_MAX} bytes at most"

@@ -1,4 +1,4 @@
-"""Serve one connection: read a request, have its route answer, and go on. How answers go out: reply.py."""
+"""Serve one HTTP connection: read a request, dispatch it to its route, repeat. reply.py writes the responses."""
 
 import asyncio
 from contextlib import suppress
@@ -21,26 +21,28 @@ from pyswarm.proto.log import get_logger
 log = get_logger(__name__)
 
 LINGER_SECONDS: Final = 2.0
-"""How long what a client still sends is read away before its connection is closed. A socket that is closed with unread
-bytes is reset, and its client may lose the answer."""
+"""How long to read and discard a client's data before closing its connection.
+
+Closing a socket with unread data resets it, and the client may then lose the response.
+"""
 
 UNWANTED_BYTES_MAX: Final = 256 * 1024
-"""Of a body that its route has not read, so much is read away for the sake of the next request."""
+"""How much of a body that the route did not read is discarded so that the connection can be reused."""
 
 
 async def serve_connection(wire: Wire, router: Router, node: Node) -> None:
-    """Return when the connection has ended; it is closed then."""
+    """Serve requests until the connection ends, then close it."""
     try:
-        # A client may keep its connection for as long as it likes: Go's and Python's pools do.
+        # No idle timeout: the connection pools of Go and Python clients keep connections open indefinitely.
         while first := await wire.read():
-            # Some clients end a body with a line's end that they have not counted.
+            # Some clients follow a body with a CRLF that is not counted in its length.
             if begun := first.lstrip(b"\r\n"):
                 wire.unread(begun)
                 if not await _Exchange(wire, router, node).run():
                     await _linger(wire)
                     break
     except ClientGone:
-        log.debug("a client has gone before its answer")
+        log.debug("client disconnected before the response")
     finally:
         wire.close()
 
@@ -54,7 +56,7 @@ async def _linger(wire: Wire) -> None:
 
 
 class _Exchange:
-    """One request and its answer."""
+    """One request and its response."""
 
     def __init__(self, wire: Wire, router: Router, node: Node) -> None:
         self._router = router
@@ -73,7 +75,7 @@ class _Exchange:
         except SwarmError as error:
             await self._fail(self._incoming.failure or error)
         except Exception as error:
-            log.exception("a request has failed", request=self._what)
+            log.exception("unexpected error while handling a request", request=self._what)
             await self._fail(Internal(f"{self._what} has failed: {type(error).__name__}"))
         return self._reply.keeps_alive and await self._read_away()
 
@@ -85,7 +87,7 @@ class _Exchange:
         if target.moved_to:
             return Whole(301, headers={"Location": target.moved_to})
         self._what = f"{method} {target.path[:200]}"
-        log.debug("asked", request=self._what)
+        log.debug("received request", request=self._what)
         if method == "OPTIONS":
             return Whole(200)
         found = self._router.find(method, target.path)
@@ -113,14 +115,14 @@ class _Exchange:
 
     async def _fail(self, error: SwarmError) -> None:
         if self._reply.has_begun:
-            log.info("an answer has broken off", request=self._what, reason=error.message)
+            log.info("response aborted", request=self._what, reason=error.message)
             self._reply.keeps_alive = False
         else:
             status = status_of(error, precondition=self._precondition)
             await self._reply.whole(json_answer({"message": words_of(error)}, status))
 
     async def _read_away(self) -> bool:
-        """Return whether the request has come to its end."""
+        """Discard the rest of the body; return whether the whole request has been read."""
         left = UNWANTED_BYTES_MAX
         if not self._incoming.has_come.is_set():
             with suppress(Refused, TimeoutError):
@@ -136,6 +138,7 @@ def _headers(head: h11.Request) -> dict[str, str]:
     for name, value in head.headers:
         values.setdefault(name.decode(), []).append(value.decode("latin-1"))
     if "content-length" in values and "transfer-encoding" in values:
-        # A proxy before us may have read it the other way, and let pass what we take for the next request.
+        # Request smuggling: a proxy in front may have used the other header, and passed what we would take for a
+        # request.
         raise Refused(400, "malformed HTTP request: it has both Content-Length and Transfer-Encoding")
     return {name: ", ".join(each) for name, each in values.items()}

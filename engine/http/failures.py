@@ -1,4 +1,4 @@
-"""Which status and words a failure gets. Clients decide by Docker's words: those come first, our remedy second."""
+"""Map errors to HTTP statuses and messages. Clients match on Docker's wording, so it comes before our remedy."""
 
 from collections.abc import Mapping
 from typing import Final
@@ -9,7 +9,7 @@ from pyswarm.proto.printable import escape_message
 
 
 class Refused(SwarmError):
-    """A failure whose status the route knows better than the class of an error would say."""
+    """An error with an explicit HTTP status, for when the status of an error class would be wrong."""
 
     def __init__(self, status: int, message: str, *, remedy: str | None = None) -> None:
         super().__init__(message, remedy=remedy)
@@ -17,7 +17,7 @@ class Refused(SwarmError):
 
 
 class ClientGone(Exception):
-    """The connection has ended, or is of no use any more: there is nobody to answer."""
+    """The connection is closed or unusable, so no response can be sent."""
 
 
 _STATUS_OF: Final[Mapping[type[SwarmError], int]] = {
@@ -34,7 +34,7 @@ _STATUS_OF: Final[Mapping[type[SwarmError], int]] = {
 
 
 def status_of(error: SwarmError, *, precondition: int = 409) -> int:
-    """`precondition` is what a FailedPrecondition is on this route."""
+    """`precondition` is this route's status for a FailedPrecondition."""
     if isinstance(error, Refused):
         return error.status
     for kind in type(error).__mro__:
@@ -48,7 +48,7 @@ def words_of(error: SwarmError) -> str:
     message = error.message
     if isinstance(error, errors.OutOfSequence):
         message = "rpc error: code = Unknown desc = update out of sequence"
-    # The runtime's own words begin in lower case.
+    # The runtime's messages begin in lower case.
     elif isinstance(error, errors.NotFound) and message.startswith(("no such container", "no such image")):
         message = "N" + message[1:]
     if error.remedy:

@@ -1,4 +1,4 @@
-"""Write one answer to a connection: whole, in chunks, or as the head of a hijacked stream."""
+"""Write one response to a connection: complete, chunked, or as the headers of a hijacked stream."""
 
 from collections.abc import Mapping
 from contextlib import aclosing
@@ -32,7 +32,7 @@ class Reply:
         self.keeps_alive = False
 
     def answers(self, method: str, *, is_old: bool, connection: str) -> None:
-        """Learn what the request says of its answer. `is_old`: it is HTTP/1.0, which has no chunks."""
+        """Apply what the request implies for its response. HTTP/1.0 has no chunked encoding."""
         self._head_only = method == "HEAD"
         self._is_old = is_old
         self.keeps_alive = not is_old and "close" not in connection.lower()
@@ -56,7 +56,7 @@ class Reply:
         try:
             await self._wire.write(_head(status if answer.upgrade else "200 OK", {**headers, **answer.headers}))
         finally:
-            # Also without a client: it has something to let go of.
+            # Run the handler even if the client is gone: it has resources to release.
             await answer.talk(self._wire)
 
     async def _chunks(self, answer: Streamed) -> None:
@@ -91,7 +91,7 @@ class Reply:
         await self._incoming.has_come.wait()
         if not (ahead := await self._wire.read()):
             raise ClientGone
-        # The next request, from a client that does not wait: that one is noticed by what is written to it.
+        # A pipelined request. A disconnect of this client is detected by the next write.
         self._wire.unread(ahead)
 
     def _head(self, status: int, content_type: str, headers: Mapping[str, str], *, early: bool = False) -> bytes:
@@ -103,7 +103,7 @@ class Reply:
             if early:
                 before = b"HTTP/1.1 100 Continue\r\n\r\n"
             else:
-                # Nobody knows whether that body will still come.
+                # It is unknown whether the client will still send that body.
                 self.keeps_alive = False
         if incoming.failure is not None or status == 413:
             self.keeps_alive = False

@@ -1,4 +1,4 @@
-"""What a route is given: the request, read as Docker reads it, and the node to ask."""
+"""The request object that a route receives: parameters parsed as Docker parses them, and the node's clients."""
 
 import re
 from collections.abc import AsyncIterator, Mapping
@@ -28,9 +28,9 @@ class Request:
     path: str
     """Without the version."""
     name: str
-    """What stands for `{name}` in the route's path; it may hold slashes."""
+    """The value of `{name}` in the route's path; it may contain slashes."""
     version: tuple[int, int]
-    """Of the API, as the client has asked: `request.version >= (1, 42)`."""
+    """The API version that the client requested: `request.version >= (1, 42)`."""
     query: Mapping[str, list[str]]
     headers: Mapping[str, str]
     """By names in lower case; the values of one name are joined by ", "."""
@@ -64,11 +64,13 @@ class Request:
         return parse_json(self.text(key), what=key) if self.text(key) else None
 
     def pieces(self) -> AsyncIterator[bytes]:
-        """Yield the body as it comes, however long it is. Raises Refused when it breaks off."""
+        """Yield the body as it arrives, with no size limit. Raises Refused if it is truncated."""
         return self.incoming.pieces()
 
     async def large_pieces(self) -> AsyncIterator[bytes]:
-        """Yield a body that is handed on to a daemon: clients send a tar in crumbs, and each message costs as much."""
+        """Yield the body in large chunks for a daemon: clients send a tar in tiny ones, and each message has a fixed
+        cost.
+        """
         waiting = bytearray()
         async for piece in self.pieces():
             waiting += piece
@@ -90,7 +92,7 @@ class Request:
         return bytes(body)
 
     async def json(self, *, typed: bool = False) -> Members:
-        """Return the body's object; none is an empty one. `typed`: the client must have said that it is JSON."""
+        """Return the body's JSON object; an empty body is an empty object. `typed`: require a JSON Content-Type."""
         body = await self.body()
         said = self.headers.get("content-type", "")
         if typed and body and said.partition(";")[0].strip().lower() != "application/json":

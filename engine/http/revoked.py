@@ -1,4 +1,4 @@
-"""The certificates that this node no longer serves: a file that its administrator writes, read again when it changes.
+"""The list of revoked client certificates: a file that the administrator writes, reloaded when it changes.
 
 A line is `serial=4F1C…`, as OpenSSL prints it, or `only serial=77D2…`. A comment begins with `#`.
 """
@@ -22,7 +22,7 @@ class Revoked(NamedTuple):
 
 
 def parse_revoked(text: str) -> Revoked:
-    """Raises InvalidArgument: a line that was passed over would leave somebody in who was meant to be out."""
+    """Raises InvalidArgument on a bad line: skipping it could admit a client that was meant to be revoked."""
     serials, only = set[int](), set[int]()
     for number, line in enumerate(text.splitlines(), 1):
         if said := " ".join(line.partition("#")[0].split()):

@@ -1,4 +1,4 @@
-"""Which route a request means. A module of routes is imported when its part of the API is first asked for."""
+"""Route requests to handlers. A route module is imported when its part of the API is first requested."""
 
 import importlib
 from collections.abc import Awaitable, Callable, Mapping, Sequence
@@ -28,17 +28,17 @@ class Route:
 
 
 class Routes:
-    """Those of one module, which calls it `routes`:
+    """The routes of one module, which must name this object `routes`:
 
     @routes.on("POST", "/containers/{name}/start")
-    async def start(request: Request) -> Answer: ...
+    async def start(request: Request) -> Response: ...
     """
 
     def __init__(self) -> None:
         self.all: list[Route] = []
 
     def on(self, method: str, path: str, *, precondition: int = 409) -> Callable[[Handler], Handler]:
-        """`precondition` is the status of a FailedPrecondition. A handler goes on when its client goes away."""
+        """`precondition` is the status for a FailedPrecondition. A handler keeps running if its client disconnects."""
         before, has_name, after = path.partition("{name}")
 
         def register(handler: Handler) -> Handler:
@@ -50,7 +50,7 @@ class Routes:
 
 class Router:
     def __init__(self, modules: Mapping[str, Sequence[str]], package: str) -> None:
-        """`modules`: which of the `package` have routes, by a path's first word."""
+        """`modules` lists the route modules in `package`, by the first segment of the path."""
         self._modules = modules
         self._package = package
         self._loaded: dict[str, list[Route]] = {}
@@ -66,6 +66,6 @@ class Router:
         if word in self._modules and word not in self._loaded:
             modules = [importlib.import_module(f"{self._package}.{name}") for name in self._modules[word]]
             routes: list[Route] = [route for module in modules for route in module.routes.all]
-            # Names hold slashes: paths without one come first, then the longest ending.
+            # Names may contain slashes, so try paths without a name first, then the longest suffix.
             self._loaded[word] = sorted(routes, key=lambda route: (route.after is not None, -len(route.after or "")))
         return self._loaded.get(word, ())

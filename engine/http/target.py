@@ -17,7 +17,7 @@ _ABSOLUTE = re.compile(r"[a-z+]{1,16}://[^/]*")
 
 @dataclass(frozen=True)
 class Target:
-    """`moved_to`: where the client is sent, when its path has `//` or `..` in it."""
+    """`moved_to`: the redirect location, if the path contains `//` or `..`."""
 
     version: tuple[int, int]
     path: str

@@ -1,6 +1,6 @@
-"""TLS for clients over TCP, each of which must show a certificate.
+"""Mutual TLS for clients over TCP.
 
-Not asyncio's own: that ends both directions when a client ends one, and `docker run` ends its half as soon as it has
+asyncio's TLS is not used because it does not support half-close: `docker run` closes its sending side as soon as it has
 no input, before any output.
 """
 
@@ -26,7 +26,7 @@ log = get_logger(__name__)
 
 HANDSHAKE_SECONDS: Final = 10.0
 HANDSHAKES_MAX: Final = 256
-"""At a time. The oldest gives way, so that strangers who say nothing keep no client out."""
+"""Concurrent handshakes. The oldest is dropped, so that idle connections cannot lock clients out."""
 
 REVOKED: Final = "docker-api/revoked"
 """Beside config.toml."""
@@ -42,10 +42,10 @@ class TlsWire(Wire):
         self._tls = context.wrap_bio(self._in, self._out, server_side=True)
         self._has_ended = False
         self.is_still_welcome: Callable[[], bool] = lambda: True
-        """Asked whenever something has come or is to go: a connection may last for months."""
+        """Checked on every read and write, because a connection may last for months."""
 
     async def shake_hands(self) -> Mapping[str, Any]:
-        """Return the client's certificate, which is verified. Raises OSError."""
+        """Perform the handshake and return the client's verified certificate. Raises OSError."""
         first = await super()._receive()
         if first and first[0] != _HANDSHAKE_RECORD:
             self._writer.write(_PLAIN_HTTP)
@@ -77,7 +77,7 @@ class TlsWire(Wire):
             except ssl.SSLWantReadError:
                 if pieces:
                     break
-                # An end of TCP is not shown to OpenSSL, which would refuse to write from then on.
+                # A TCP EOF is not passed to OpenSSL, which would then refuse to write.
                 await self._fill()
         self._check_welcome()
         return b"".join(pieces)
@@ -106,7 +106,7 @@ class TlsWire(Wire):
 
 
 class Doorkeeper:
-    """Its files are looked at for each client: they may be renewed, and a node may leave its cluster."""
+    """Authenticates TCP clients. The files are checked for each client: they may be renewed, or the node may leave."""
 
     def __init__(self, paths: NodePaths, settings: EngineSettings) -> None:
         folder = paths.config_file.parent
@@ -164,7 +164,7 @@ class Doorkeeper:
             context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
             context.minimum_version = ssl.TLSVersion.TLSv1_2
             context.verify_mode = ssl.CERT_REQUIRED
-            # A session that is taken up again would skip the look at the certificate.
+            # Session resumption would skip the certificate check.
             context.options |= ssl.OP_NO_TICKET | ssl.OP_NO_RENEGOTIATION
             context.num_tickets = 0
             context.load_cert_chain(certificate, key, password="")
@@ -174,8 +174,11 @@ class Doorkeeper:
 
 
 def may_pass(units: list[str], *, trusts_cluster: bool) -> bool:
-    """Judge a verified certificate by its organizational units. A node's never passes, even where the administrator has
-    named the cluster's CA as one of their own: every worker would be root everywhere."""
+    """Decide from a verified certificate's organizational units whether it may use the API.
+
+    A node certificate never may, even if the administrator has configured the cluster's CA as the client CA: every
+    worker would be root everywhere.
+    """
     return units == [CLIENT_UNIT] if trusts_cluster else not {*OU_OF_ROLE.values(), SERVER_UNIT} & set(units)
 
 

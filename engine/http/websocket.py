@@ -1,4 +1,4 @@
-"""The frames of a websocket (RFC 6455), for a stream of bytes: where messages begin and end means nothing. Pure."""
+"""WebSocket framing (RFC 6455) for a byte stream, where message boundaries have no meaning. Pure."""
 
 import base64
 import hashlib
@@ -18,7 +18,7 @@ _GUID: Final = "258EAFA5-E914-47DA-95CA-C5AB0DC85B11"
 
 
 def accepting(key: str) -> str:
-    """Return the answer to `Sec-WebSocket-Key`."""
+    """Return the `Sec-WebSocket-Accept` value for a `Sec-WebSocket-Key`."""
     return base64.b64encode(hashlib.sha1((key + _GUID).encode(), usedforsecurity=False).digest()).decode()
 
 
@@ -34,17 +34,17 @@ def closing(code: int) -> bytes:
 
 
 class Reader:
-    """Keeps no more than a head or a control frame, however long a frame says it is."""
+    """Incremental frame parser. Buffers at most a header or a control frame, whatever length a frame declares."""
 
     def __init__(self) -> None:
         self.close_code = 0
-        """What to close with, once the client has closed or has sent nonsense."""
+        """The close code to send, once the client has closed or violated the protocol."""
         self._held = b""
         self._left = 0
         self._mask = b""
 
     def take(self, data: bytes) -> tuple[bytes, bytes]:
-        """Return (what the client says, the answers to its pings)."""
+        """Return (the client's payload data, the pongs for its pings)."""
         rest = memoryview(self._held + data)
         said, pongs = [], []
         while rest and not self.close_code:

@@ -1,4 +1,4 @@
-"""The bytes of one connection, either half of which may end before the other. With TLS: tls.py."""
+"""The byte stream of one connection, with half-close support. The TLS variant is in tls.py."""
 
 import asyncio
 import fcntl
@@ -24,11 +24,11 @@ class Wire:
         self._reader = reader
         self._writer = writer
         self._ahead = b""
-        # gRPC's task that reads a body may still wait for a piece when its call has failed.
+        # The gRPC task that reads a body may still be waiting for a chunk after its call has failed.
         self._one_reader = asyncio.Lock()
 
     async def read(self) -> bytes:
-        """Return what has come; nothing once the client has ended its half, or is gone."""
+        """Return the data received, or b"" once the client has half-closed or disconnected."""
         async with self._one_reader:
             if self._ahead:
                 data, self._ahead = self._ahead, b""
@@ -53,7 +53,7 @@ class Wire:
             raise ClientGone from error
 
     async def until_taken(self) -> None:
-        """Wait, a second at most, until the client of a unix socket has read all. The kernel has no event for it."""
+        """Wait up to a second until a unix socket's client has read everything. The kernel has no event for that."""
         own = self._writer.get_extra_info("socket")
         for seconds in _TAKEN_SECONDS:
             if self._writer.is_closing() or own.family != socket.AF_UNIX:
@@ -67,7 +67,7 @@ class Wire:
         if self._writer.is_closing():
             return
         loop, closed = asyncio.get_running_loop(), asyncio.Event()
-        # A copy: a descriptor that the loop closes would leave the set without a word.
+        # Use a duplicate: if the loop closed the descriptor, it would silently drop out of the epoll set.
         copy = os.dup(self._writer.get_extra_info("socket").fileno())
         try:
             with select.epoll() as hang_ups:
@@ -81,7 +81,7 @@ class Wire:
             os.close(copy)
 
     def end_writing(self) -> None:
-        """Let the client read an end, after all that was written."""
+        """Half-close: the client reads EOF after everything that was written."""
         if not self._writer.is_closing():
             with suppress(OSError):  # it is gone
                 self._writer.write_eof()

@@ -1,6 +1,6 @@
-"""The endpoints of Docker's API: each asks the node's daemons, and has `proto/codec/docker` write the answer.
+"""The Docker API's endpoints. Each calls the node's daemons, and `proto/codec/docker` builds the response.
 
-A module here has a `routes = Routes()`, and is named below under the first word of each of its paths.
+Each module here has a `routes = Routes()`, and is listed below under the first segment of each of its paths.
 """
 
 from collections.abc import Mapping

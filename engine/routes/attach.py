@@ -1,4 +1,4 @@
-"""Attaching to a container, also before its start, and the size of its terminal."""
+"""Attach to a container, even before it starts, and resize its TTY."""
 
 from collections.abc import Callable
 
@@ -64,14 +64,14 @@ def terminal_size(rows: int | None, columns: int | None) -> pb.TerminalSize:
 
 
 def hijacked(request: Request, talk: Talk, *, tty: bool) -> Hijacked:
-    """As in Docker, any `Upgrade` will do, and only an upgraded stream says that it has frames."""
+    """As in Docker, any `Upgrade` header is accepted, and only an upgraded stream declares that it is multiplexed."""
     if "upgrade" in request.headers:
         return Hijacked(talk, "tcp", stream_type(request.version, tty=tty))
     return Hijacked(talk, content_type=RAW_STREAM)
 
 
 async def _attached(request: Request, container: pb.Container, stdin: bool, end_of: Callable[[Wire], End]) -> Talk:
-    """Return once the runtime has a seat for the client: it starts the container as soon as it has the head."""
+    """Return once the runtime has attached the client, which starts the container as soon as it gets the headers."""
     node, config = request.node, container.config
     keys = parse_keys(request.text("detachKeys", DEFAULT_KEYS))
     if container.state == pb.CONTAINER_PAUSED:

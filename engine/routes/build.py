@@ -1,4 +1,4 @@
-"""The classic builder's routes: `POST /build` with a tar or an address, and `/build/prune`."""
+"""Routes of the classic builder: `POST /build` with a tar or a URL, and `/build/prune`."""
 
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator
@@ -45,7 +45,7 @@ async def build(request: Request) -> Answer:
         from pyswarm.engine.routes import buildkit_classic
 
         return await buildkit_classic.build(request)
-    # A client that has sent its tar may end its own half of the connection, and a step may be silent for long.
+    # A client may half-close after sending its tar, and a step may produce no output for a long time.
     return progress(_lines(request, _wanted(request)), when_gone=WhenGone.CANCEL)
 
 
@@ -88,7 +88,7 @@ def _wanted(request: Request) -> pb.BuildRequest:
 
 
 async def _lines(request: Request, wanted: pb.BuildRequest) -> AsyncGenerator[dict[str, Any] | None, None]:
-    """Nothing is yielded before the first step or pull, so that a faulty Dockerfile is a status."""
+    """Nothing is yielded before the first step or pull, so that an invalid Dockerfile gets an error status."""
     lines, is_quiet, has_begun = ClassicLines(), request.flag("q"), False
     try:
         async with aclosing(_outputs(request, wanted)) as outputs:
@@ -128,11 +128,11 @@ async def _outputs(request: Request, wanted: pb.BuildRequest) -> AsyncGenerator[
                     answer.number = question.number
                     yield pb.BuildInput(answer=answer)
             except (SwarmError, Refused, TimeoutError) as error:
-                why = str(error) or "this node's worker lends no network"
+                why = str(error) or "the worker did not provide a network for the build"
                 yield pb.BuildInput(answer=pb.BuildAnswer(number=question.number, error=why))
 
     def end() -> None:
-        """gRPC would wait for the next input for ever."""
+        """End the input stream; otherwise gRPC would wait for the next input forever."""
         while not questions.empty():
             questions.get_nowait()
         questions.put_nowait(None)
@@ -171,7 +171,7 @@ async def _answers(request: Request, question: pb.BuildQuestion, calls: ExitStac
 
 @routes.on("POST", "/build/cancel")
 async def cancel(request: Request) -> Answer:
-    """Only builds of version 2 have an id. One that is over already is no error."""
+    """Only version 2 builds have an id. Cancelling a finished build is not an error."""
     if not request.text("id"):
         raise InvalidArgument("build ID not provided", remedy="Give id.")
     if (job := request.node.buildkit.builds.offers.get(request.text("id"))) is not None:

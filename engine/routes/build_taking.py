@@ -1,4 +1,4 @@
-"""Images of containers and of tars: `/commit`, `/containers/ID/changes`, and the importing half of `/images/create`."""
+"""Create images from containers and tar archives: `/commit`, `/containers/ID/changes`, and `/images/create` imports."""
 
 from collections.abc import AsyncGenerator, AsyncIterator
 from typing import Any

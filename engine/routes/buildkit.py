@@ -1,4 +1,4 @@
-"""BuildKit's two connections: `POST /grpc`, where the client calls, and `POST /session`, where it is called."""
+"""BuildKit's two connections: `POST /grpc`, where the client calls the engine, and `POST /session` for the reverse."""
 
 from contextlib import aclosing
 from functools import partial

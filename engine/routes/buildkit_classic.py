@@ -1,4 +1,4 @@
-"""BuildKit as docker 20.10 asks for it: `POST /build?version=2` beside a session, with the progress in its answer."""
+"""BuildKit as docker 20.10 uses it: `POST /build?version=2` with a session, and progress in the response body."""
 
 import asyncio
 from collections.abc import AsyncGenerator
@@ -112,7 +112,7 @@ async def _options(request: Request) -> dict[str, str]:
 
 
 async def _offer_upload(request: Request, name: str) -> Answer:
-    """The context comes in a request of its own, since clients read no answer before they have sent all."""
+    """The context arrives in a separate request, since clients read no response until they have sent the whole body."""
     meetings = request.node.buildkit
     with meetings.uploads.offering(name, request):
         await (await meetings.builds.find(name)).is_over.wait()

@@ -40,7 +40,7 @@ routes = Routes()
 _rows = Rows()
 
 _CHANGE_SECONDS = 600.0
-"""To fill a volume from an image, or to delete one, takes as long as the disk does."""
+"""Filling a volume from an image, or deleting one, takes as long as the disk needs."""
 
 
 @routes.on("POST", "/containers/create", precondition=400)
@@ -92,7 +92,7 @@ async def inspect(request: Request) -> Answer:
     node = request.node
     seen = await _seen(node, request.name)
     settings: Mapping[str, Any] = {}
-    with suppress(NotFound):  # a damaged image is forgotten, and its containers stay
+    with suppress(NotFound):  # a damaged image is dropped, but its containers remain
         settings = await _image_settings(node, seen.container.image_id)
     told = inspect_json(seen, settings, version=request.version, exec_ids=node.execs.ids_of(seen.container.id))
     if request.flag("size"):
@@ -115,7 +115,7 @@ async def _seen(node: Node, name: str) -> Seen:
 
     async def tasks(container: pb.Container) -> Seen:
         if name == container.id != Seen(container).id:
-            # `docker inspect $(docker service ps -q X)` means the task, and asks for a container first.
+            # `docker inspect $(docker service ps -q X)` means the task, but tries containers first.
             raise NotFound(f"No such container: {name}", remedy="It is the id of a task.")
         records = await node.local.ListOwnContainers(local_pb2.ListOwnContainersRequest(without_as_sent=True))
         return Seen(container, *(each for each in records.tasks if each.id == container.id))
@@ -142,7 +142,7 @@ async def _written(node: Node, containers: list[Seen]) -> Mapping[str, int]:
 @routes.on("DELETE", "/containers/{name}")
 async def remove(request: Request) -> Answer:
     if request.flag("link"):
-        raise InvalidArgument("a link cannot be removed", remedy="Create the container anew without it.")
+        raise InvalidArgument("a link cannot be removed", remedy="Recreate the container without it.")
     await _remove(request.node, request.name, force=request.flag("force"), with_volumes=request.flag("v"))
     return empty()
 

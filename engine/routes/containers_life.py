@@ -1,7 +1,7 @@
-"""Start, stop, signal, pause, rename and update containers.
+"""Container lifecycle routes: start, stop, restart, kill, pause, rename and update.
 
-One's own are the worker's to change. A task's container is the runtime's: it may be stopped, and its service replaces
-it, but it has one life and its service's name.
+Standalone containers are changed through the worker, and a task's container through the runtime. A task's container can
+be stopped, and its service then replaces it, but it runs only once and is named by its service.
 """
 
 from collections.abc import Awaitable, Callable
@@ -33,7 +33,7 @@ T = TypeVar("T")
 routes = Routes()
 
 _START_SECONDS: Final = 600.0
-"""A volume may have to be mounted from a server that is slow."""
+"""A volume may have to be mounted from a slow server."""
 _SHORT_ID_LENGTH: Final = 12
 _EMPTY_BODY_BYTES: Final = 7
 """Old clients send `{}` or `null` with a start."""
@@ -42,7 +42,7 @@ _EMPTY_BODY_BYTES: Final = 7
 async def own_or_tasks(
     node: Node, name: str, own: Callable[[], Awaitable[T]], tasks: Callable[[pb.Container], Awaitable[T]]
 ) -> T:
-    """Do the one for a container of one's own, which the worker finds without a list, or the other for a task's."""
+    """Call `for_standalone`, which the worker resolves without a listing, or else `for_task` for a task's container."""
     if len(name) < _SHORT_ID_LENGTH and may_be_shown_id(name):
         # The worker knows no tasks, so it would not notice that a short prefix also matches one.
         await find_container(node, name)
@@ -51,12 +51,12 @@ async def own_or_tasks(
     except NotFound:
         container = await find_container(node, name)
         if is_own(container):
-            raise  # what is missing is something else, such as its network
+            raise  # something else is missing, such as its network
     return await tasks(container)
 
 
 async def kernel_warnings(node: Node, tuning: Tuning | None, limits: Resources) -> list[str]:
-    """Return which of these settings the node's kernel cannot give effect to."""
+    """Return warnings for the settings that the node's kernel cannot enforce."""
     if tuning in (None, Tuning()) and not limits.memory_bytes:
         return []
     return warnings_of(tuning, limits, (await node.runtime.GetVersion(pb.GetVersionRequest())).lacks)
@@ -199,7 +199,7 @@ async def update(request: Request) -> Answer:
     container = await find_container(node, request.name)
     for member in ("Devices", "DeviceCgroupRules", "DeviceRequests", "Ulimits", "CgroupParent"):
         if body.value(member):
-            raise InvalidArgument(f"{member} cannot be updated", remedy="Create the container anew.")
+            raise InvalidArgument(f"{member} cannot be updated", remedy="Recreate the container.")
     limits = updated_limits(body, from_message(container.limits, Resources))
     tuning, policy = tuning_of(body), restart_of(body)
     tuned = None if tuning == Tuning() else to_message(tuning, types_pb2.Tuning)

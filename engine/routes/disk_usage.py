@@ -1,4 +1,4 @@
-"""`/system/df`: what images, containers, volumes and the builder's cache take up."""
+"""`/system/df`: disk usage of images, containers, volumes and the build cache."""
 
 from collections import Counter
 from typing import Any, Final

@@ -1,4 +1,4 @@
-"""`/events`: those of this node, which the runtime has in one order, and on a manager those of the cluster."""
+"""`/events`: this node's events, in the runtime's order, and on a manager also the cluster's."""
 
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator
@@ -33,7 +33,8 @@ async def events(request: Request) -> Answer:
         raise InvalidArgument(
             f"`since` time ({request.text('since')}) cannot be after `until` time ({request.text('until')})"
         )
-    # Docker takes `since=0` for the beginning of time, and `until` alone for all before it; to the daemons 0 is now.
+    # To Docker, `since=0` means from the beginning, and `until` alone means everything before it. To the daemons, 0
+    # means now.
     if request.text("since") or until:
         since = max(since, 1.0)
     filters = await add_current_ids(filters, "container", partial(find_container_id, node))
@@ -51,7 +52,7 @@ async def events(request: Request) -> Answer:
             if passes(event, filters):
                 yield json_line(event)
 
-    # From the moment of the request on, so that nothing is lost between the head and the daemons' answers.
+    # Start from the time of the request, so that no event is lost between sending the headers and subscribing.
     async def hear_node() -> None:
         async with aclosing(_of_node(node, max(now, since), until)) as source:
             await _pour(source, waiting)

@@ -1,4 +1,4 @@
-"""Another process in a running container: made, started, resized and asked about, each by a request of its own."""
+"""Exec routes: create, start, resize and inspect a process in a running container."""
 
 import asyncio
 import os
@@ -30,7 +30,7 @@ RESIZE_SECONDS: Final = 10.0
 
 _CANNOT_EXECUTE: Final = 126
 _LOST: Final = 255
-"""The exit code of a process whose runtime went away."""
+"""The exit code of a process whose runtime has exited."""
 
 
 @routes.on("POST", "/containers/{name}/exec")
@@ -42,7 +42,7 @@ async def create(request: Request) -> Answer:
     _must_be_ready(container)
     config = pb.ExecConfig(
         id=os.urandom(32).hex(), container=container.id, args=command, dir=sent.text("WorkingDir"),
-        # A name without a value is one that the client's own environment did not have.
+        # A name without a value is a variable that was unset in the client's environment.
         env=[each for each in sent.texts("Env") if "=" in each],
         user=sent.text("User"), tty=sent.flag("Tty"), stdin=sent.flag("AttachStdin"),
         privileged=sent.flag("Privileged"), size=_console_size(request, sent),
@@ -77,7 +77,7 @@ async def start(request: Request) -> Answer:
         if made.call is None:
             await end.send(STDOUT, f"{failure}\r\n".encode())
         elif detach:
-            # The connection's task stays, to learn the exit code.
+            # The connection's task keeps running, to record the exit code.
             wire.close()
             await _follow(made, Relay(made.call, End(wire, (), framed=False), Input(is_read=False)))
         else:
@@ -144,14 +144,14 @@ def _console_size(request: Request, sent: Members) -> pb.TerminalSize | None:
 
 
 async def _begin(node: Node, made: Exec) -> str:
-    """Start the process; return why not, if its program cannot be executed."""
+    """Start the process. Return an error message if its program cannot be executed, or else ""."""
     made.was_started = True
     made.call = call = Call(node.runtime.ExecContainer, pb.ExecInput(start=made.config))
     try:
         first = await call.first()
     except BaseException as error:
         made.call, made.exit_code = None, _CANNOT_EXECUTE
-        # Such as a user that the image lacks. Of a status, a client that wants to hijack shows only the number.
+        # For example a user that the image lacks. A hijacking client would show only the number of an error status.
         if isinstance(error, InvalidArgument):
             return escape_message(error.message)
         raise
@@ -164,7 +164,7 @@ async def _begin(node: Node, made: Exec) -> str:
 
 
 async def _follow(made: Exec, relay: Relay) -> None:
-    """The exit code is noted before the client reads an end, which is when it asks for it."""
+    """Record the exit code before the client reads EOF, because that is when it asks for it."""
     assert made.call is not None
     try:
         await relay.until_the_process_ends()

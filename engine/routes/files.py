@@ -1,4 +1,4 @@
-"""A container's files, whether or not it runs: what `docker cp` and `docker export` ask for."""
+"""Routes for a container's files, running or not: those of `docker cp` and `docker export`."""
 
 import base64
 import stat

@@ -1,4 +1,4 @@
-"""List, inspect, tag and remove the node's images. What moves them is in images_transfer.py."""
+"""List, inspect, tag and remove the node's images. Pull, push, load and save are in images_transfer.py."""
 
 from contextlib import suppress
 
@@ -80,7 +80,7 @@ async def remove(request: Request) -> Answer:
 
 
 async def _untag_all_but_one(node: Node, image: pb.Image) -> None:
-    """The runtime removes an image with several names only by force, which would also take them from one in use."""
+    """The runtime removes an image with several names only by force, which would also untag an image that is in use."""
     for name in image.references[1:]:
         await node.runtime.RemoveImage(pb.RemoveImageRequest(reference=name), timeout=FOR_EVER_SECONDS)
 
@@ -93,7 +93,7 @@ async def prune(request: Request) -> Answer:
     kept = read_kept_images(node.paths.kept_images_file)
     told = []
     for image in select_images(before, filters, used_ids=used, kept=kept, now=SYSTEM_CLOCK.now()):
-        with suppress(NotFound, FailedPrecondition):  # it was removed meanwhile, or has got a container
+        with suppress(NotFound, FailedPrecondition):  # removed meanwhile, or a container now uses it
             await _untag_all_but_one(node, image)
             removed = await node.runtime.RemoveImage(
                 pb.RemoveImageRequest(reference=image.id), timeout=FOR_EVER_SECONDS

@@ -1,4 +1,4 @@
-"""The image that a client names, for the routes of images and of containers."""
+"""Look up images by name or id, for the image and container routes."""
 
 from pyswarm.engine.node import FOR_EVER_SECONDS, Node
 from pyswarm.proto.codec.docker.image_list import no_such_image
@@ -7,7 +7,7 @@ from pyswarm.proto.v1 import runtime_pb2 as pb
 
 
 async def image_named(node: Node, name: str, *, with_sizes: bool = False) -> pb.Image:
-    """Return the image with its details. Raises NotFound in Docker's words."""
+    """Return the image with its details. Raises NotFound with Docker's message."""
     asked = pb.ListImagesRequest(reference=name, with_details=True, with_sizes=with_sizes)
     try:
         found = (await node.runtime.ListImages(asked, timeout=FOR_EVER_SECONDS)).images if name else ()

@@ -1,6 +1,6 @@
-"""Bring images to the node and from it: pull, push, load, save; and ask a registry what it has.
+"""Transfer images: pull, push, load and save, and query a registry.
 
-A client's login goes to the runtime with that one call, and is kept by neither.
+A client's credentials go to the runtime with that one call, and neither stores them.
 """
 
 from collections.abc import AsyncGenerator, AsyncIterator
@@ -37,7 +37,7 @@ routes = Routes()
 
 _Lines = AsyncGenerator[dict[str, Any] | None, None]
 _ASKING_SECONDS = 120.0
-"""The runtime asks a registry that does not answer several times."""
+"""Allows for the runtime's retries against a registry that does not respond."""
 
 
 @routes.on("POST", "/images/create", precondition=400)

@@ -1,4 +1,4 @@
-"""`/info`: this node, what it has, and its cluster."""
+"""`/info`: this node, its containers and images, and its cluster."""
 
 import asyncio
 import hashlib
@@ -45,7 +45,7 @@ def _machine(paths: NodePaths) -> Machine:
         os_release = platform.freedesktop_os_release()
     except OSError:
         os_release = {}
-    # The machine's id is for no network to see: machine-id(5).
+    # The machine id must not be exposed on the network: machine-id(5).
     known_by = f"pyswarm {_read('/etc/machine-id') or system.nodename} {paths.root}"
     return Machine(
         id=str(uuid.UUID(bytes=hashlib.sha256(known_by.encode()).digest()[:16], version=4)),

@@ -1,4 +1,4 @@
-"""A container's log, and waiting for its end."""
+"""Routes for a container's logs, and for waiting until it exits."""
 
 from collections.abc import AsyncGenerator
 from contextlib import aclosing, suppress
@@ -33,14 +33,14 @@ async def logs(request: Request) -> Answer:
     container = await find_container(request.node, request.name)
     must_keep_a_log(container)
     tty, timestamps, details = container.config.tty, request.flag("timestamps"), request.flag("details")
-    # Whatever is no number is all of it, as in Docker.
+    # As in Docker, a value that is not a number means all lines.
     tail = whole_number(request.text("tail"), most=1 << 62)
     asked = pb.ReadLogsRequest(
         id=container.id, follow=request.flag("follow") and is_up(container),
         tail=-1 if tail is None else tail, since=request.moment("since"), until=request.moment("until"),
         in_pieces=True, joined=not timestamps,
     )  # fmt: skip
-    # The `docker` command only copies frames, each by a system call, which costs more than all that a line costs here.
+    # The `docker` CLI only copies frames, with one system call each, which costs more than a line costs here.
     by_lines = not request.headers.get("user-agent", "").startswith("Docker-Client/")
 
     async def pieces() -> AsyncGenerator[bytes, None]:
@@ -72,7 +72,7 @@ async def wait(request: Request) -> Answer:
     async def pieces() -> AsyncGenerator[bytes, None]:
         async with aclosing(ends):
             async for end in ends:
-                # The client starts the container as soon as it has the head.
+                # The client starts the container as soon as it has the headers.
                 yield _result(end.exit_code, end.error) if end.has_ended else b""
 
     return Streamed(pieces(), JSON, when_gone=WhenGone.CANCEL, last_words=lambda words: _result(_ENGINE_FAILED, words))
@@ -85,9 +85,9 @@ def _result(exit_code: int, error: str) -> bytes:
 async def _ends(
     node: Node, container: pb.Container, condition: str, began: float
 ) -> AsyncGenerator[local_pb2.OwnEnd, None]:
-    """Yield an empty message once the wait is in place, then the end."""
+    """Yield an empty message once the wait is registered, then the exit status."""
     if is_own(container):
-        # The worker answers when name and ports are free again. While it is away, the runtime's events will do.
+        # The worker responds once the name and ports are released. While it is down, the runtime's events suffice.
         with suppress(Unavailable):
             asked = local_pb2.WaitOwnContainerRequest(container=container.id, condition=condition)
             async for end in node.local.WaitOwnContainer(asked):

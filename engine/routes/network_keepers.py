@@ -1,6 +1,7 @@
-"""Ask those who keep networks: this node's worker, and the managers. A worker asks them with its own certificate.
+"""Look up networks: local ones from this node's worker, cluster ones from the managers.
 
-While no manager answers, the cluster's networks are left out, so that containers of one's own go on being usable.
+A worker node calls the managers with its own certificate. While no manager responds, the cluster's networks are left
+out, so that standalone containers remain usable.
 """
 
 import asyncio
@@ -23,7 +24,7 @@ log = get_logger(__name__)
 
 ASK_SECONDS = 15.0
 AT_A_GLANCE_SECONDS = 3.0
-"""For an answer that can be done without."""
+"""Timeout for a response that is optional."""
 
 
 async def ask_managers(node: Node, method: str, request: object, *, seconds: float = ASK_SECONDS) -> Any:
@@ -42,7 +43,7 @@ async def ask_managers(node: Node, method: str, request: object, *, seconds: flo
         async with asyncio.timeout(seconds):
             return await pool.call(ask)
     except TimeoutError as error:
-        raise Unavailable("no manager answers", remedy="`pyswarm info` tells whether this node reaches one.") from error
+        raise Unavailable("no manager answers", remedy="`pyswarm info` shows whether this node reaches one.") from error
 
 
 async def of_node(node: Node, *names: str) -> tuple[list[Network], set[str]]:
@@ -52,7 +53,7 @@ async def of_node(node: Node, *names: str) -> tuple[list[Network], set[str]]:
 
 
 async def of_cluster(node: Node, *, must_answer: bool = False) -> tuple[list[Network], set[str]]:
-    """As `of_node`; none outside of a cluster."""
+    """Like `local_networks`, for the cluster's networks; none outside a cluster."""
     answer = await _listed(node, pb.ListNetworksRequest(), must_answer=must_answer)
     if answer is None:
         return [], set()
@@ -62,10 +63,10 @@ async def of_cluster(node: Node, *, must_answer: bool = False) -> tuple[list[Net
 async def find_network(
     node: Node, text: str, *, scope: str = "", with_view: bool = False
 ) -> tuple[Network, NetworkNews]:
-    """Return the network with that name or id, or the only one whose id begins so. Raises NotFound."""
+    """Return the network with this name, id or unique id prefix. Raises NotFound."""
     own: list[Network] = []
     with suppress(NotFound):
-        # Services can be on the built-in ones, so clients look for those in the cluster, too.
+        # Services can use the built-in networks, so clients also look for those with swarm scope.
         own, _ = await of_node(node, text) if scope != "swarm" or text in BUILT_IN else ([], set())
     if own and text.casefold() in (own[0].id, own[0].spec.name.casefold()):
         return own[0], NetworkNews()

@@ -1,4 +1,4 @@
-"""`/networks`: those of this node are the worker's, those of the cluster the managers'. The node's names go first."""
+"""`/networks`: the worker manages local networks, and the managers the cluster's. Local names take precedence."""
 
 from contextlib import suppress
 
@@ -29,7 +29,7 @@ from pyswarm.proto.v1 import local_pb2, runtime_pb2, types_pb2
 from pyswarm.proto.v1 import networks_pb2 as pb
 
 CONNECT_SECONDS = 60.0
-"""The worker may wait for managers, and for its turn."""
+"""The worker may have to wait for the managers, and for a lock."""
 
 routes = Routes()
 
@@ -130,7 +130,7 @@ async def prune(request: Request) -> Answer:
         return select_networks(networks, filters, used_ids=used, now=SYSTEM_CLOCK.now())
 
     for network in unused(*await of_node(node)):
-        with suppress(NotFound, FailedPrecondition):  # somebody has removed it, or begun to use it, since
+        with suppress(NotFound, FailedPrecondition):  # removed, or taken into use, in the meantime
             await node.local_networks.RemoveLocalNetwork(pb.RemoveNetworkRequest(id=network.id))
             names.append(network.spec.name)
     if (record := node.record()) is not None and record.is_manager:

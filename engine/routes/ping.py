@@ -1,4 +1,4 @@
-"""`/_ping`, which every client asks first: it needs no other daemon."""
+"""`/_ping`, which every client calls first. It needs no other daemon."""
 
 from pyswarm.engine.http.answers import Answer, Whole
 from pyswarm.engine.http.request import Request

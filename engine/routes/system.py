@@ -1,4 +1,4 @@
-"""What the engine is, a login's check, and plugins, of which there are none."""
+"""`/version`, `/auth` and `/plugins`. Managed plugins are not supported."""
 
 import os
 import sys
@@ -27,7 +27,7 @@ async def version(request: Request) -> Answer:
 
 @routes.on("POST", "/auth")
 async def check_login(request: Request) -> Answer:
-    """The client keeps the login, and sends it with each pull."""
+    """Only validates the credentials: the client stores them, and sends them with each pull."""
     sent = await request.json()
     if not (login := login_in(sent.sent).password):
         raise InvalidArgument("a login can be checked by its username and password only", remedy="Send both.")

@@ -1,4 +1,4 @@
-"""What runs in a container, and what it uses."""
+"""Routes for a container's processes (`top`) and resource usage (`stats`)."""
 
 import asyncio
 from collections.abc import AsyncGenerator
@@ -62,7 +62,7 @@ async def stats(request: Request) -> Answer:
 
 
 async def _sample(node: Node, container_id: str) -> pb.ContainerStats:
-    """Return an empty one while it does not run. Raises NotFound once it is removed."""
+    """Return empty stats while the container is not running. Raises NotFound once it is removed."""
     answer = await node.runtime.GetStats(pb.GetStatsRequest(ids=[container_id], details=True))
     return next((each for each in answer.stats if each.HasField("details")), pb.ContainerStats())
 

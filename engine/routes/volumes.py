@@ -96,7 +96,7 @@ async def prune(request: Request) -> Answer:
     )
     deleted = []
     for name in found:
-        with suppress(NotFound, FailedPrecondition):  # it was removed meanwhile, or has got a container
+        with suppress(NotFound, FailedPrecondition):  # removed meanwhile, or a container now uses it
             await node.runtime.RemoveVolume(pb.RemoveVolumeRequest(name=name), timeout=FOR_EVER_SECONDS)
             deleted.append(name)
     reclaimed = sum(usage.volumes.get(name, 0) for name in deleted)

@@ -1,4 +1,4 @@
-"""A client joined to a process in a container: both directions of attach and exec, and the execs that are remembered.
+"""Streams between a client and a process in a container, for attach and exec, and the registry of exec instances.
 
-Which request asks for that, and how it is refused, is `routes/`.
+Request parsing and validation are in `routes/`.
 """

@@ -1,4 +1,4 @@
-"""One call of AttachContainer or ExecContainer, to which several may speak: a client's input, and a resize."""
+"""One AttachContainer or ExecContainer call, with several senders: the client's input, and resizes."""
 
 import asyncio
 from collections.abc import AsyncIterator, Callable
@@ -13,7 +13,7 @@ _WAITING_MAX: Final = 4
 
 
 class Call:
-    """Close it in any case."""
+    """The caller must always close it."""
 
     def __init__(self, method: Callable[[AsyncIterator[pb.ExecInput]], Any], first: pb.ExecInput) -> None:
         self._inputs: asyncio.Queue[pb.ExecInput | None] = asyncio.Queue(_WAITING_MAX)
@@ -23,7 +23,7 @@ class Call:
         self._outputs: AsyncIterator[pb.ExecOutput] = aiter(self._call)
 
     async def first(self) -> pb.ExecOutput:
-        """Return what the runtime says when it has begun. Raises SwarmError, and is closed then."""
+        """Return the runtime's first message. On failure, closes the call and raises SwarmError."""
         try:
             async with asyncio.timeout(FIRST_SECONDS):
                 if (first := await self.hear()) is not None:
@@ -35,21 +35,21 @@ class Call:
             self.close()
             raise
         self.close()
-        raise Unavailable("the runtime has ended the call without a word", remedy="Try again.")
+        raise Unavailable("the runtime ended the call without a response", remedy="Try again.")
 
     async def hear(self) -> pb.ExecOutput | None:
-        """Return None after the last. Raises SwarmError."""
+        """Return None at the end of the stream. Raises SwarmError."""
         return await anext(self._outputs, None)
 
     async def say(self, message: pb.ExecInput) -> None:
-        """Waits while the process does not read."""
+        """Blocks while the process does not read its input."""
         if not self._is_closed:
             await self._inputs.put(message)
 
     def close(self) -> None:
         self._is_closed = True
         self._call.cancel()
-        # gRPC leaves its task that waits for more when the other side has ended the call.
+        # When the server ends the call, gRPC leaks the task that waits for more input.
         while not self._inputs.empty():
             self._inputs.get_nowait()
         self._inputs.put_nowait(None)

@@ -1,4 +1,4 @@
-"""The client's end of attach and exec: a hijacked connection, as it is or as a websocket."""
+"""The client's side of attach and exec: a hijacked connection, raw or as a WebSocket."""
 
 from collections.abc import Collection
 from contextlib import suppress
@@ -10,7 +10,7 @@ from pyswarm.proto.codec.docker.frames import frame
 
 
 class End:
-    """It is sent those of `streams`; in frames if it is `framed`."""
+    """Sends the client the output of `streams`, multiplexed if `framed`."""
 
     def __init__(self, wire: Wire, streams: Collection[int], *, framed: bool) -> None:
         self.wire = wire
@@ -19,7 +19,7 @@ class End:
         self._has_begun = False
 
     async def read(self) -> bytes:
-        """Return nothing once its input has ended."""
+        """Return b"" once the client's input has ended."""
         return await self.wire.read()
 
     async def send(self, stream: int, data: bytes) -> None:
@@ -28,19 +28,20 @@ class End:
             await self.write(frame(stream, data) if self.framed else data)
 
     async def write(self, data: bytes) -> None:
-        """Send what has its frames already, if it needs any."""
+        """Send data that is already framed, if it needs to be."""
         if not self._has_begun:
             self._has_begun = True
-            # docker-py reads the head through a buffer and the rest past it: what comes with the head is lost.
+            # docker-py reads the headers through a buffer and the rest from the socket, so data sent with the headers
+            # is lost.
             await self.wire.until_taken()
         await self.wire.write(data)
 
     async def until_gone(self) -> None:
-        """Return when a client whose input has ended does not listen either."""
+        """Wait until a client that has half-closed disconnects completely."""
         await self.wire.until_closed()
 
     async def finish(self) -> None:
-        """Nothing more is sent."""
+        """Close the sending side."""
         self.wire.end_writing()
 
 
@@ -61,7 +62,7 @@ class WebSocketEnd(End):
         await super().write(websocket.message(websocket.BINARY, data))
 
     async def until_gone(self) -> None:
-        """A websocket has no halves: it has ended with its input."""
+        """A WebSocket has no half-close: it ends with its input."""
 
     async def finish(self) -> None:
         with suppress(ClientGone):

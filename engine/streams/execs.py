@@ -1,4 +1,4 @@
-"""Execs from their creation until some time after their end. As in dockerd they are in memory alone."""
+"""Exec instances, from their creation until some time after they exit. As in dockerd, they are kept only in memory."""
 
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
@@ -10,14 +10,14 @@ if TYPE_CHECKING:
     from pyswarm.proto.v1.runtime_pb2 import ExecConfig
 
 BYTES_MAX: Final = 8 << 20
-"""Of all together. The oldest that do not run are forgotten for a new one."""
+"""Total size of all instances. The oldest that are not running are evicted for a new one."""
 
 _RECORD_BYTES: Final = 1024
 
 
 @dataclass(kw_only=True)
 class Exec:
-    """`call` is there while it runs."""
+    """`call` is set while the process runs."""
 
     config: "ExecConfig"
     streams: tuple[int, ...]
@@ -49,14 +49,14 @@ class Execs:
         return self._all[exec_id][0]
 
     def ids_of(self, container_id: str) -> list[str]:
-        """Return those of a container, by the runtime's id of it, that have not ended."""
+        """Return the ids of a container's execs that have not exited. `container_id` is the runtime's id."""
         known = self._by_container.get(container_id, {})
         return [exec_id for exec_id, each in known.items() if each.call is not None or not each.was_started]
 
     def _forget_oldest(self) -> None:
         oldest = next((each.config for each, _ in self._all.values() if each.call is None), None)
         if oldest is None:
-            raise ResourceExhausted(f"{len(self._all)} execs run, and there is no room for more", remedy="End some.")
+            raise ResourceExhausted(f"{len(self._all)} execs are running, which is the limit", remedy="End some.")
         self._bytes -= self._all.pop(oldest.id)[1]
         del self._by_container[oldest.container][oldest.id]
         if not self._by_container[oldest.container]:

@@ -1,4 +1,4 @@
-"""Carry a client's input to a process and its output back, until the process ends or the client lets go."""
+"""Relay a client's input to a process and its output back, until the process exits or the client detaches."""
 
 import asyncio
 from dataclasses import dataclass
@@ -13,12 +13,12 @@ from pyswarm.proto.codec.docker.frames import STDERR, STDOUT
 from pyswarm.proto.v1 import runtime_pb2 as pb
 
 LAST_INPUT_SECONDS: Final = 0.2
-"""The runtime does not say when a process has got its input, and a call that is cancelled loses what is under way."""
+"""The runtime does not acknowledge input, and cancelling a call loses the data in flight."""
 
 
 @dataclass(frozen=True, kw_only=True)
 class Input:
-    """What a client's input is to the process. `keys` let go of it; so does the end of an input that `cannot_end`."""
+    """How to treat a client's input. `keys` detach it; so does EOF if the process's input `cannot_end`."""
 
     is_read: bool
     keys: bytes = b""
@@ -39,7 +39,7 @@ class Relay:
         await beside(self._has_left.wait(), self._hear, self._feed)
 
     async def until_the_process_ends(self) -> None:
-        """What it says after the client has left is lost. Raises SwarmError."""
+        """Output after the client has detached is discarded. Raises SwarmError."""
         await beside(self._hear(), self._feed, self._see_off)
 
     async def _hear(self) -> None:

@@ -15,7 +15,7 @@ from pyswarm.proto.paths import NodePaths
 
 @pytest.fixture(autouse=True)
 def _nothing_is_ignored() -> Iterator[None]:
-    """Whoever started the tests, `nohup` or a script in the background, may have them ignored; commands obey that."""
+    """`nohup` or a background script may start the tests with signals ignored, and commands would inherit that."""
     defaults = {signal.SIGINT: signal.default_int_handler, signal.SIGHUP: signal.SIG_DFL}
     before = {number: signal.signal(number, handler) for number, handler in defaults.items()}
     yield

@@ -100,12 +100,9 @@ def _fitted_to_nodes(parsed: StackFile, lacking: Sequence[Node], rows: Sequence[
     apart = {spec.name for spec in placed if spec.task_template.networks[0].network_name not in BUILT_IN}
     if apart:
         say(
-            (
-                f"Warning: network {parsed.networks[0].name} is left out, so the services do not find each other "
-                f"by name: {_lacks_of(lacking)}. Upgrade, repair or remove such nodes and deploy again; with "
-                f"`networks: {{default: {{}}}}` in the file the stack has the network, and runs on the other "
-                "nodes alone."
-            )
+            f"Warning: network {parsed.networks[0].name} is left out, so the services do not find each other by name: "
+            f"{_lacks_of(lacking)}. Upgrade, repair or remove such nodes and deploy again; with "
+            "`networks: {default: {}}` in the file the stack has the network, and runs on the other nodes alone."
         )
     # `host` and `none` need no tunnel, only an agent that supports them.
     old, having = [node for node in lacking if node.description.data_path is None], _having_networks(rows)

@@ -1,1 +1,1 @@
-"""The cluster in Docker's API: swarm, nodes, services, tasks, their logs, secrets, configs. Networks are beside it."""
+"""The Docker API's swarm routes: swarm, nodes, services, tasks, logs, secrets, configs. Networks are one level up."""

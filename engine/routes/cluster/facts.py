@@ -13,16 +13,16 @@ from pyswarm.proto.printable import escape_message
 Json = dict[str, Any]
 
 _INFO_SECONDS: Final = 3.0
-"""`docker info` is what people ask first when the managers have lost their quorum."""
+"""Short, because `docker info` is the first thing that users run when the managers have lost their quorum."""
 
 _LOOK_SECONDS: Final = 1.0
-"""How often a listener to events looks whether its node has become a manager: nobody tells of that."""
+"""How often an event stream checks whether its node has become a manager: there is no notification for that."""
 
 _KINDS: Final = ("node", "service", "secret", "config", "network")
 
 
 async def swarm_info(node: Node) -> tuple[Json, list[str]]:
-    """Return the member `Swarm`, and warnings. What keeps the managers from answering is its `Error`."""
+    """Return the `Swarm` field, and warnings. A failure to reach the managers is reported in its `Error`."""
     found: Json = {
         "NodeID": "",
         "NodeAddr": "",
@@ -51,7 +51,7 @@ async def swarm_info(node: Node) -> tuple[Json, list[str]]:
 
 
 async def _add_cluster(node: Node, found: Json) -> list[str]:
-    # Only now: a node outside of a cluster has no use for its model.
+    # Imported late: a node outside a cluster does not need the cluster's model.
     from pyswarm.engine.routes.cluster.managers import manager
     from pyswarm.proto.codec.docker.cluster.certificate import tls_info
     from pyswarm.proto.codec.docker.cluster.swarm_json import cluster_json, cluster_warnings
@@ -70,7 +70,7 @@ async def _add_cluster(node: Node, found: Json) -> list[str]:
 async def cluster_events(node: Node, since: float, until: float) -> AsyncGenerator[Json, None]:
     """Yield Docker's events of scope swarm from `since` (0: now) on, whenever the node is a manager.
 
-    Ends when `until` is a moment of the past; else whoever listens has to end it.
+    Ends by itself only if `until` is in the past; otherwise the caller must close it.
     """
     began = SYSTEM_CLOCK.now()
     is_past = 0 < until <= began
@@ -79,9 +79,9 @@ async def cluster_events(node: Node, since: float, until: float) -> AsyncGenerat
         try:
             call = _ask_for_events(node, since, until)
             async for event in call:
-                # Who connects a container is told by its node.
+                # Container connect and disconnect events come from the container's node.
                 if event.action not in ("", "connect", "disconnect"):
-                    # What was told is not told again after a pause.
+                    # Do not repeat this event after a reconnect.
                     since = event.at + 1e-6
                     yield cluster_event_json(event)
         except (NotAManager, Unavailable):

@@ -1,4 +1,4 @@
-"""The image of a service that comes without a digest: clients have found it in no registry, or have not looked."""
+"""Resolve a service's image that has no digest, because the client found it in no registry or did not check."""
 
 from msgspec.structs import replace
 
@@ -15,7 +15,7 @@ ASK_SECONDS = 10.0
 async def with_clusters_image(
     node: Node, spec: ServiceSpec, login: pb.RegistryLogin, *, before: str = ""
 ) -> tuple[ServiceSpec, list[str]]:
-    """Return the spec with the image that the cluster keeps by that name, or does from now on; and what to tell.
+    """Return the spec with the cluster image of that name, which may be added now, and notes for the client.
 
     Any other image stays as it was sent, and so does the one that the service had `before`. Raises InvalidReference.
     """

@@ -1,4 +1,4 @@
-"""`/services/ID/logs` and `/tasks/ID/logs`: what tasks wrote on whichever node. On managers alone."""
+"""`/services/ID/logs` and `/tasks/ID/logs`: task logs from all nodes. Only on managers."""
 
 from collections.abc import AsyncGenerator, AsyncIterator
 from dataclasses import dataclass
@@ -84,7 +84,7 @@ async def _pieces(request: Request, source: _Source, options: LogOptions) -> Asy
 
 
 def _lines(request: Request, source: _Source, message: LogMessage) -> bytes:
-    """Return a frame for each line: Docker's command takes the details off the beginning of each."""
+    """Return one frame per line: Docker's CLI parses the details from the start of each frame."""
     details = ""
     if request.flag("details"):
         ids = {"node": message.node_id, "service": source.service_id, "task": message.task_id}

@@ -1,6 +1,7 @@
-"""Ask the cluster's managers, and say in Docker's words when they cannot be asked or refuse.
+"""Call the cluster's managers, and translate their errors into Docker's messages.
 
-A manager's engine asks its own manager. A worker's asks any of them with the node's certificate, for three lists alone.
+On a manager, the engine calls the local manager. On a worker it calls any manager with the node's certificate, and can
+only list services, tasks and nodes.
 """
 
 from collections.abc import AsyncIterator, Iterator
@@ -36,7 +37,7 @@ LOCKED: Final = (
 
 @asynccontextmanager
 async def manager(node: Node) -> AsyncIterator["ControlAsyncStub"]:
-    """Yield this node's manager. Raises NotAManager, and Locked for calls that fail because of that."""
+    """Yield the local manager's stub. Raises NotAManager, and Locked if a call fails because the manager is locked."""
     await node.try_manager_anew()
     try:
         yield node.control
@@ -83,7 +84,7 @@ async def _read(node: Node, method: str, asked: object) -> Any:
     except ResourceExhausted as error:
         raise Refused(503, error.message, remedy=error.remedy) from error
     except (PermissionDenied, FailedPrecondition) as error:
-        # Clients go on at these words alone. Managers of the first release do not know the question.
+        # Clients continue only on exactly this message. Managers of the first release do not have this method.
         raise NotAManager(
             WORKERS_CANNOT, remedy=f"The managers say: {error.message}. {error.remedy}".strip()
         ) from error
@@ -91,7 +92,7 @@ async def _read(node: Node, method: str, asked: object) -> Any:
 
 @contextmanager
 def called(kind: str, *names: str) -> Iterator[None]:
-    """Have a name that nothing of this kind goes by told as Docker tells it."""
+    """Reword a NotFound for one of these names as Docker words it."""
     try:
         yield
     except NotFound as error:
@@ -102,7 +103,9 @@ def called(kind: str, *names: str) -> Iterator[None]:
 
 
 def version_in(request: Request, kind: str) -> int:
-    """Return the version that an update is made for. Managers take 0 for any; to Docker it is an old one."""
+    """Return the version that an update is based on. To the managers 0 means any version; to Docker, an
+    outdated one.
+    """
     version = request.whole("version")
     if version is None or version < 0:
         raise InvalidArgument(

@@ -1,4 +1,4 @@
-"""`/swarm/init`, `join`, `leave` and `unlock`: pyswarmd does them, and finishes also when nobody waits any more."""
+"""`/swarm/init`, `join`, `leave` and `unlock`. pyswarmd runs them, and finishes even if the client disconnects."""
 
 import asyncio
 from typing import Any, Final
@@ -22,7 +22,7 @@ from pyswarm.proto.unlock_key import parse_unlock_key
 routes = Routes()
 
 _SECONDS: Final = 120.0
-"""How long pyswarmd may take: it has deadlines of its own, which are shorter."""
+"""How long pyswarmd may take. Its own deadlines are shorter."""
 
 _REMOTES_MAX: Final = 16
 
@@ -71,7 +71,7 @@ async def join(request: Request) -> Answer:
 @routes.on("POST", "/swarm/leave", precondition=503)
 async def leave(request: Request) -> Answer:
     node, force = request.node, request.flag("force")
-    # Not by its record: leaving by force is the way out where that is damaged.
+    # Do not parse the record: a forced leave is the way out when it is damaged.
     if not node.paths.node_file.exists():
         raise Refused(503, "This node is not part of a swarm")
     if not force and (record := node.record()) is not None and record.is_manager:

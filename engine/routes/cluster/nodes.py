@@ -57,5 +57,5 @@ async def _named(request: Request) -> Node:
 
 
 def _trusted(request: Request) -> Json:
-    """All nodes of a cluster trust the one root that this node does."""
+    """All nodes of a cluster trust the same root CA as this node."""
     return tls_info(read_certificates(request.node.paths.certificates).root.decode())

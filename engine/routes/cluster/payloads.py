@@ -1,4 +1,4 @@
-"""`/secrets` and `/configs`: list, inspect, create, relabel, remove. On managers alone."""
+"""`/secrets` and `/configs`: list, inspect, create, relabel, remove. Only on managers."""
 
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -54,7 +54,7 @@ async def _update(kind: str, request: Request) -> Answer:
         if is_other or sent.name not in ("", spec.name) or sent.template_driver not in ("", spec.template_driver):
             raise InvalidArgument("only updates to Labels are allowed", remedy=f"Create a {kind} of another name.")
         labels = {**sent.labels, **{k: v for k, v in spec.labels.items() if k in (VERSION_OF_LABEL, VERSION_LABEL)}}
-        # Only the managers can tell whether a secret holds what was sent.
+        # Only the managers can compare a secret's data with what was sent.
         if isinstance(payload, Secret) and (sent.data or labels != spec.labels):
             asked = pb.UpdateSecretRequest(id=payload.id, version=version, labels=labels, same_data=sent.data)
             await control.UpdateSecret(asked)

@@ -1,5 +1,4 @@
-"""Where a node listens and is found, by Docker's `ListenAddr` and `AdvertiseAddr`: each an address or an interface,
-with a port or without, or nothing at all."""
+"""Parse Docker's `ListenAddr` and `AdvertiseAddr`: each an address or an interface, with an optional port, or empty."""
 
 import socket
 from collections.abc import Sequence
@@ -13,7 +12,7 @@ from pyswarm.proto.paths import API_PORT
 
 
 def places_of(said: Members, addresses: Sequence[InterfaceAddress], usual: str = "") -> dict[str, Any]:
-    """Return what pyswarmd is told. `usual` is advertised when the request tells nothing else."""
+    """Return the address arguments for pyswarmd. `default_address` is advertised if the request implies no other."""
     wanted = said.text("ListenAddr") or "0.0.0.0"
     host, _, digits = wanted.rpartition(":")
     if digits == "0" and (":" not in host or host.endswith("]")):
@@ -27,7 +26,7 @@ def places_of(said: Members, addresses: Sequence[InterfaceAddress], usual: str =
         )
     if not advertised and not ip_address(listens).is_unspecified:
         advertised = listens
-    # A machine without a network can be a cluster of its own.
+    # A machine without a network can still be a single-node cluster.
     advertised = advertised or usual or ("" if candidates_of(addresses) else "127.0.0.1")
     advertised = advertise_address(advertised, addresses)
     if ip_address(advertised).is_unspecified:
@@ -39,7 +38,7 @@ def places_of(said: Members, addresses: Sequence[InterfaceAddress], usual: str =
 
 
 def _free_port() -> int:
-    """Programs that make a cluster for each of their tests leave the port to us."""
+    """Pick a free port. Programs that create a cluster for each test ask for port 0."""
     with socket.socket() as probe:
         probe.bind(("", 0))
         return int(probe.getsockname()[1])
@@ -52,7 +51,7 @@ def _apart(text: str, usual_port: int) -> tuple[str, int]:
 
 
 def own_address_towards(remote: str) -> str:
-    """Return the address that this machine has on its way to HOST:PORT, "" without one. Nothing is sent there."""
+    """Return this machine's source address for HOST:PORT, or "" without a route. No packet is sent."""
     host, port = _apart(remote, API_PORT)
     try:
         family, _, _, _, address = socket.getaddrinfo(host, port, type=socket.SOCK_DGRAM)[0]

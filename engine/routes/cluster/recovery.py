@@ -1,4 +1,4 @@
-"""`POST /swarm/init` with `ForceNewCluster` on a member: this manager goes on alone with the cluster's state.
+"""`POST /swarm/init` with `ForceNewCluster` on a member: this manager becomes the only one, and keeps the state.
 
 Every field is checked before anything changes. The settings are written once the manager leads again, as in dockerd.
 """
@@ -35,7 +35,7 @@ async def force_new_cluster(node: Node, record: NodeRecord, body: Reading, *, ti
     if await _has_quorum_with_others(node):
         raise FailedPrecondition(
             "the managers have a quorum: no new cluster is needed",
-            remedy="Take managers that are gone out with `docker node demote` and `docker node rm --force`.",
+            remedy="Remove lost managers with `docker node demote` and `docker node rm --force`.",
         )
     answer = await node.ask_supervisor("force-new-cluster", timeout_seconds=timeout_seconds, **addresses)
     try:

@@ -113,7 +113,7 @@ async def update(request: Request) -> Answer:
             notes += await _volume_warnings(request, spec)
             await _write(control.UpdateService, asked, spec, said)
         elif service.update_status.state in (UpdateState.PAUSED, UpdateState.ROLLBACK_PAUSED):
-            # That is how Docker has a paused update go on.
+            # This is how Docker resumes a paused update.
             asked.hold = pb.UPDATE_RESUME
             await control.UpdateService(asked)
     return json_answer({"Warnings": [*_warnings(request, said), *notes] or None})
@@ -138,13 +138,13 @@ async def _write(
     except InvalidArgument as error:
         if NOT_UNDERSTOOD not in error.message:
             raise
-    # A manager of the first release leads, and has written nothing.
+    # The leader runs the first release, and has written nothing.
     asked.ClearField("as_sent")
     return await call(asked)
 
 
 async def _volume_warnings(request: Request, spec: ServiceSpec) -> list[str]:
-    """Return none if the managers cannot tell: they are older, or the write that follows fails and says why."""
+    """Return none on an error: either the managers are older, or the write that follows fails and reports it."""
     if not spec.task_template.container_spec.mounts:
         return []
     channel = request.node.channel(request.node.paths.manager_socket)

@@ -1,4 +1,4 @@
-"""`/swarm`: the cluster's settings, join tokens and unlock key. On managers alone."""
+"""`/swarm`: the cluster's settings, join tokens and unlock key. Only on managers."""
 
 from pyswarm.engine.http.answers import Answer, empty, json_answer
 from pyswarm.engine.http.request import Request
@@ -42,7 +42,7 @@ async def update(request: Request) -> Answer:
             pb.UpdateClusterRequest(
                 version=version,
                 spec=to_message(spec, types_pb2.ClusterSpec),
-                # A lock that is turned on now gets a new key anyway.
+                # Enabling autolock generates a new key anyway.
                 rotate_unlock_key=request.flag("rotateManagerUnlockKey") and cluster.spec.autolock,
             )
         )

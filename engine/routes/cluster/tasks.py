@@ -22,7 +22,7 @@ from pyswarm.proto.v1 import control_pb2 as pb
 routes = Routes()
 
 _TASKS_IN_A_PIECE: Final = 200
-"""All tasks of a large cluster are a hundred megabytes of JSON: neither held at once, nor made without a pause."""
+"""A large cluster's tasks are a hundred megabytes of JSON: too much to hold, or to encode without yielding."""
 
 
 @routes.on("GET", "/tasks")
@@ -33,7 +33,7 @@ async def tasks(request: Request) -> Answer:
     node_ids = {node.id for node in named.nodes} if named is not None else set()
     services = list(filters.values("service"))
     if len(services) > 1:
-        # A service that is named twice, by its name and its id, has its tasks once.
+        # Deduplicate, so that a service given by both name and id has its tasks listed once.
         services = sorted({service.id for service in (await list_services(request.node, *services)).services})
     asked = pb.ListTasksRequest(
         service_ids=services, node_ids=sorted(node_ids), ids=filters.values("id"), stack=stack_in(filters)
@@ -69,7 +69,7 @@ async def inspect(request: Request) -> Answer:
 
 
 async def one_task(node: Node, name: str) -> pb.ListTasksResponse:
-    """Return a list of the one task that a name, slot, id or prefix means. Raises NotFound, InvalidArgument."""
+    """Return a list with the one task that has this name, slot, id or prefix. Raises NotFound, InvalidArgument."""
     match = await find_cluster_task(node, name, docker_slots=True)
     listed = await list_tasks(node, pb.ListTasksRequest(ids=[match.task.id])) if match else None
     if listed is None or not listed.tasks:
