@@ -1,7 +1,7 @@
 """The task controller: executes the steps that `steps.py` chooses for one task, and records each state.
 
 A controller wakes when its assignment or its container changes, and ends when the task is unassigned and fully removed.
-`holdings.py` defines a task's resources and the order in which they are prepared and released.
+`resources.py` defines a task's resources and the order in which they are prepared and released.
 """
 
 import asyncio

@@ -1,6 +1,6 @@
 """Health probes: execute a command in the container, send an HTTP request, or open a TCP connection to it.
 
-`health.py` interprets the results. A probe that could not run (the runtime is down, the container has just exited or is
+`state.py` interprets the results. A probe that could not run (the runtime is down, the container has just exited or is
 paused) is distinguished from one that failed, and does not count.
 """
 

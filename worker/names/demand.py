@@ -52,7 +52,7 @@ class Demand:
             return self._runs_by_itself()
         if not answer["ok"]:
             raise Unavailable(
-                f"the containers' name server is not started: {answer.get('message')}",
+                f"failed to start the containers' DNS server: {answer.get('message')}",
                 remedy=f"See {self._paths.logs}/, and restart pyswarmd: containers go on meanwhile.",
             )
         return True

@@ -61,7 +61,7 @@ def main() -> None:
     """Entry point of `pyswarm-names`."""
     # Without argparse, which would take another tenth.
     if len(sys.argv) != 3 or sys.argv[1] != "--root":
-        sys.exit("usage: pyswarm-names --root ROOT\nThe name server of containers: pyswarmd starts it.")
+        sys.exit("usage: pyswarm-names --root ROOT\nThe DNS server for containers: pyswarmd starts it.")
     paths = NodePaths(Path(sys.argv[2]))
     try:
         with socket.socket(fileno=sys.stdin.fileno()) as given:

@@ -69,7 +69,9 @@ class Names:
     async def keep(self) -> None:
         """Stop the server when it has been idle for a while, and restore its rules, until cancelled."""
         async with asyncio.TaskGroup() as group:
-            group.create_task(keep_looking(self.look, seconds=LOOK_SECONDS, at="the name server's use"), name="end-dns")
+            group.create_task(
+                keep_looking(self.look, seconds=LOOK_SECONDS, at="the DNS server's idle state"), name="end-dns"
+            )
             repairing = keep_looking(
                 self.repair, seconds=REPAIR_SECONDS, at="the DNS rate limit", failures=self.failures
             )
@@ -211,7 +213,7 @@ def _checked(address: str) -> str:
         return str(ip_address(address))
     except ValueError as error:
         raise InvalidArgument(
-            f"{address!r} is no IP address", remedy="Give a name server by its address, as in --dns 192.0.2.53."
+            f"{address!r} is no IP address", remedy="Give a DNS server by its address, as in --dns 192.0.2.53."
         ) from error
 
 

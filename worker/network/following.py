@@ -21,7 +21,7 @@ log = get_logger(__name__)
 
 RETRY_SECONDS = 2.0
 
-BROKEN_REMEDY = "This is a fault of pyswarm: please report it, with what the log of the node's worker says."
+BROKEN_REMEDY = "This is a bug in pyswarm: please report it, with the log of the node's worker."
 
 NEWS_WAITING_MAX = 1_000
 """Beyond this many, pending updates are merged into one."""

@@ -285,5 +285,5 @@ class Networks:
             raise Unavailable(trouble.what, remedy=trouble.remedy)
         view = self._following.views.networks.get(place.network_id)
         if view is None:
-            raise Unavailable(f"the managers have not told this node of network {place.network_name} yet")
+            raise Unavailable(f"this node has not received network {place.network_name} from the managers yet")
         return view.settings

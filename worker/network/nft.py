@@ -56,7 +56,7 @@ class PacketFilter:
         ((kind, _, answer),) = netlink.messages(self._socket.recv(netfilter.ANSWER_BYTES))
         if kind == netlink.ERROR:
             code = netlink.refusal(answer)
-            raise OSError(code, f"nftables does not tell whether rules have changed: {os.strerror(code)}")
+            raise OSError(code, f"failed to read the nftables ruleset generation: {os.strerror(code)}")
         return int.from_bytes(nftnetlink.read(answer)[1][_GENERATION_ID], "big")
 
     def spare(self) -> None:

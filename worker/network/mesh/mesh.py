@@ -262,5 +262,5 @@ class Mesh:
 def _of_number(views: Views) -> tuple[NetworkTrouble, ...]:
     if views.place.number <= NUMBER_MAX or not views.mesh.shares:
         return ()
-    what = f"this node has the number {views.place.number}, and the routing mesh has room for {NUMBER_MAX}"
+    what = f"this node has the number {views.place.number}, and the routing mesh supports at most {NUMBER_MAX}"
     return (NetworkTrouble(what, "Remove nodes that are gone with `pyswarm node rm`, then let this one join again."),)

@@ -181,7 +181,7 @@ class Overlay:
     def _plug(self, plug: Plug) -> None:
         view, router = self._views.networks.get(plug.network_id), self._opened()
         if view is None or router is None:
-            raise NotFound(f"this node has not been told of network {plug.network_id}")
+            raise NotFound(f"this node has not received network {plug.network_id} from the managers")
         network = view.settings
         if not _is_for_containers(plug.address, subnet=network.subnet, gateway=network.gateway):
             raise InvalidArgument(
