@@ -1,8 +1,8 @@
-"""Hear that the kernel killed a process of a container for its memory limit, while the container goes on.
+"""Detect OOM kills in containers that keep running.
 
-cgroup v2 tells by inotify that `memory.events` has changed, after the kill; v1 by an eventfd of each container's own
-that memory has run out, just before it. Either way the counter is what counts, and is looked at again where it could
-not have grown yet. What happens before a container is watched is seen when its watch begins.
+cgroup v2 signals a change of `memory.events` by inotify, after the kill. v1 signals a per-container eventfd when memory
+runs out, just before the kill. In both cases the kill counter decides, and it is checked again if it may not have been
+incremented yet. Kills before a container is watched are detected when its watch begins.
 """
 
 import asyncio
@@ -21,28 +21,28 @@ Told = Callable[[str, int], None]
 """Called with a container's id and how many of its processes were killed so far."""
 
 FIRST_LOOK_SECONDS = 0.2
-"""When a container's watch begins after its start: shorter lives cost nothing, their end is looked at anyway."""
+"""Delay between a container's start and its watch. Short-lived containers cost nothing; they are checked at exit."""
 LOOK_AGAIN_SECONDS = (0.005, 0.02, 0.1, 0.5, 2.0)
-"""After a v1 hierarchy has said that memory ran out: killing takes a moment, and may turn out not to be needed."""
+"""Delays between checks after a v1 OOM notification: the kill takes some time, and may turn out to be unnecessary."""
 PAUSE_SECONDS = 1.0
-"""Between two times that one container's kills are told: dying of memory all the time must not drown what others do."""
+"""Minimum interval between reports for one container, so that constant OOM kills do not flood the event stream."""
 
 
 @dataclass
 class _Watched:
     told: int
-    """How many kills were told."""
+    """How many kills have been reported."""
     timer: asyncio.TimerHandle | None = None
     quiet_until: float = 0.0
     """By the loop's clock."""
     eventfd: int | None = None
     watch: int | None = None
     looks: list[float] = field(default_factory=list)
-    """Pauses before the looks that are still to come."""
+    """Delays before the remaining checks."""
 
 
 class OomWatch:
-    """Make it inside the event loop."""
+    """Create it inside the event loop."""
 
     def __init__(self, cgroups: Cgroups, told: Told) -> None:
         self._cgroups = cgroups
@@ -51,10 +51,10 @@ class OomWatch:
         self._watched: dict[str, _Watched] = {}
         self._names: dict[int, str] = {}
         self._inotify: Inotify | None = None
-        """Made for the first container: those may have used up all that the machine's root can have, which they are."""
+        """Created lazily: containers run as the host's root, and may have used up that user's inotify instances."""
 
     def watch(self, name: str, *, told: int = 0) -> None:
-        """Watch a container that runs, of which `told` kills are known already, until it is forgotten."""
+        """Watch a running container until `forget`. `reported` is the number of kills that are already known."""
         assert name not in self._watched, name
         watched = self._watched[name] = _Watched(told)
         watched.timer = self._loop.call_later(FIRST_LOOK_SECONDS, self._begin, name, watched)
@@ -100,7 +100,11 @@ class OomWatch:
         except OSError as error:
             if error.errno == errno.ENOENT:
                 return  # it has just ended
-            log.warning("kills for memory of a container are told at its end only", container=name, error=error)
+            log.warning(
+                "cannot watch for OOM kills; they will be reported only when the container exits",
+                container=name,
+                error=error,
+            )
             return
         self._look(name, watched)
 
@@ -119,7 +123,7 @@ class OomWatch:
 
     def _look(self, name: str, watched: _Watched) -> None:
         if watched.timer is not None:
-            return  # it is going to be looked at
+            return  # a check is already scheduled
         now = self._loop.time()
         kills = self._cgroups.oom_kills(name)
         if kills > watched.told:

@@ -1,7 +1,7 @@
-"""Open what a container's start program is handed over: mounts, streams, a terminal, namespaces. Blocking.
+"""Open the descriptors that are passed to a start program: mounts, streams, terminal, namespaces. Blocking.
 
-What takes a `Calls` is only noted there, to be done together with others; all else is done at once, and the caller's to
-close.
+Functions that take a `Calls` only add their system calls to that batch. The others act at once, and the caller closes
+the result.
 """
 
 import errno
@@ -29,14 +29,14 @@ def devpts(mount: Mount) -> int:
 
 
 def terminal_in(spec: Spec, devpts: int) -> tuple[int, int]:
-    """Return (our end, the container's) of a new terminal that the container's user owns."""
+    """Return (master, slave) of a new terminal that the container's user owns."""
     master, slave = terminals.open_pair(devpts)
     os.fchown(slave, spec.process.user.uid, -1)
     return master, slave
 
 
 def cgroup_tree(calls: Calls, source: str, *, is_writable: bool) -> int:
-    """Make a detached mount of a cgroup, or of the directory that has a place for each."""
+    """Create a detached mount of a cgroup, or of the directory with the cgroups' mount points."""
     tree = calls.call("open_tree", n.AT_FDCWD, os.fsencode(source), n.OPEN_TREE_CLONE | n.OPEN_TREE_CLOEXEC)
     calls.call("mount_setattr", tree, b"", n.AT_EMPTY_PATH, _WRITABLE if is_writable else _READ_ONLY, len(_READ_ONLY))
     return tree
@@ -65,7 +65,7 @@ def network_namespace(path: str) -> int:
 
 
 def bind_source(mount: Mount) -> int:
-    """Return the detached copy of what is to be mounted. Raises FailedPrecondition when it is not there."""
+    """Return a detached clone of a bind mount's source. Raises FailedPrecondition if the source is missing."""
     volume, _, subpath = mount.source.partition(SUBPATH_MARK)
     options = mount_options.parse(mount.options)
     try:
@@ -102,7 +102,7 @@ def bind_source(mount: Mount) -> int:
 
 
 def _check_shared(source: str) -> None:
-    """A copy of a mount tells its source of new mounts only if that is shared. Raises FailedPrecondition."""
+    """New mounts propagate from a clone back to its source only if the source is shared. Raises FailedPrecondition."""
     path, point, is_shared = os.path.realpath(source), "", False
     for line in Path("/proc/self/mountinfo").read_text(errors="surrogateescape").splitlines():
         words = line.partition(" - ")[0].split()

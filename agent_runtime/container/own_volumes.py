@@ -1,6 +1,6 @@
-"""The volumes of containers' own: without a name, or declared by the image. They go with the container. Pure.
+"""Anonymous volumes, unnamed or declared by the image, which are removed with their container. Pure.
 
-Others see them under a name that is made from the container's id and the place: 64 hexadecimal digits, as in Docker.
+Their name in the API is derived from the container's ID and the mount target: 64 hexadecimal digits, as in Docker.
 """
 
 from collections import defaultdict
@@ -15,7 +15,7 @@ from pyswarm.proto.v1 import types_pb2 as types
 
 
 class OwnVolume(NamedTuple):
-    """`target`: where the container has it."""
+    """`target`: the mount point in the container."""
 
     name: str
     target: str

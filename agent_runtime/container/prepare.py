@@ -1,7 +1,7 @@
-"""Make everything a container needs before it can be cloned: cgroup, rootfs, files, program, descriptors.
+"""Prepare everything that a container needs before it is cloned: cgroup, rootfs, /etc files, program, descriptors.
 
-Blocking; runs in a worker thread. Whatever fails half-way is undone here. Deciding what the container shall be is
-`bundle`'s work; this module looks at the disk, opens what the program expects, and hands it over.
+Blocking; runs in a worker thread, and undoes its work if it fails. `bundle` builds the spec and the start program; this
+module reads the disk and opens the descriptors that the program expects.
 """
 
 import os
@@ -50,18 +50,18 @@ _NEW = os.O_CREAT | os.O_TRUNC
 
 @dataclass
 class Prepared:
-    """A container ready to be cloned. `descriptors` as in `spawner/protocol.py`; `close` them when handed over."""
+    """A container ready to be cloned. `descriptors` as in `spawner/protocol.py`; `close` them once they are sent."""
 
     spec: Spec
     program: Program
     descriptors: tuple[int, ...]
     into_cgroup: bool
     terminal: int | None
-    """Our end of the container's terminal, if it has one; `close` closes it, too."""
+    """The master of the container's terminal, if it has one; `close` closes it too."""
 
     @property
     def is_beside(self) -> bool:
-        """Whether it is born in another container's pid namespace."""
+        """Whether it is cloned into another container's PID namespace."""
         return any(each.type == "pid" and each.path for each in self.spec.linux.namespaces)
 
     def close(self) -> None:
@@ -71,8 +71,9 @@ class Prepared:
 
 @dataclass(frozen=True)
 class Lent:
-    """What the container of a build's step has besides its config: variables that are written nowhere, and by their
-    sources what makes the bind mounts that have no path on this machine."""
+    """What a build step's container has besides its config: variables that are never written to disk, and factories,
+    keyed by mount source, for bind mounts that have no path on this host.
+    """
 
     env: tuple[str, ...] = ()
     trees: Mapping[str, Callable[[], int]] = field(default_factory=dict)
@@ -80,7 +81,7 @@ class Lent:
 
 _NOTHING_LENT = Lent()
 _Wanted = tuple[tuple[str, ...], str, tuple[str, ...]]
-"""The layers of an image, the user as written, and the groups besides its own."""
+"""An image's layers, the user as written, and the additional groups."""
 _MOST_KNOWN = 64
 
 
@@ -94,10 +95,10 @@ class Preparer:
     view: CgroupView | None = None
     caps: ContainerCaps | None = None
     lent: dict[str, Lent] = field(default_factory=dict, init=False, compare=False)
-    """By container. Their layers never come again, so nothing is remembered of them."""
+    """By container ID. The layers of build steps never recur, so nothing is cached for them."""
     _users: dict[_Wanted, users.ResolvedUser] = field(default_factory=dict, init=False, compare=False)
     _etc: dict[tuple[str, ...], rootfs_files.Folder | None] = field(default_factory=dict, init=False, compare=False)
-    """How the directory is in an image, by its layers."""
+    """Cached metadata of each image's /etc directory, keyed by its layers."""
 
     @cached_property
     def grants(self) -> "Grants":
@@ -112,7 +113,7 @@ class Preparer:
         return build.build(container_id, config, image, self.host)
 
     def filter_for(self, config: pb.ContainerConfig, capabilities: frozenset[str]) -> bytes:
-        """Return the BPF program that the processes of a container run under; nothing for none."""
+        """Return the BPF program of a container's seccomp filter; empty if it has none."""
         if config.confinement.seccomp or config.confinement.privileged:
             return self.grants.filter_for(config.confinement, capabilities)
         return self.filters.filter_for(capabilities)
@@ -120,10 +121,11 @@ class Preparer:
     def prepare(
         self, record: Record, built: Spec | None = None, *, held: bool = False, stdin: int | None = None
     ) -> Prepared:
-        """Make and open everything. `built`: the spec as it was when the container was created, if it is at hand;
-        `held`: the program waits for its start; `stdin`: a pipe in the place of its FIFO.
+        """Create and open everything. `built`: the spec from the container's creation, if available; `held`: the
+        program waits for its start; `stdin`: a pipe to use instead of its FIFO.
 
-        Raises SwarmError or OSError, leaving no cgroup behind."""
+        Raises SwarmError or OSError, leaving no cgroup behind.
+        """
         config = record.present_config
         if built is None or record.limits is not None:
             built = build.build(record.id, config, record.created.image, self.host)
@@ -211,7 +213,7 @@ class Preparer:
     def _cgroups_to_see(
         self, calls: Calls, record: Record, spec: Spec, given: Handover, opened: Mapping[str, int]
     ) -> dict[str, int]:
-        """Make mounts of the container's cgroups, and of the directory that has a place for each."""
+        """Create mounts of the container's cgroups, and of the directory with their mount points."""
         if self.view is None:
             return {}
         own = self.grants.own_cgroups(record.id) if record.id in self.cgroups.places.known else {}
@@ -226,8 +228,9 @@ class Preparer:
         }
 
     def _user(self, record: Record, rootfs: int) -> users.ResolvedUser:
-        """Look up who it is to run as. What layers say never changes, and there is nothing above them yet: once is
-        enough for all containers of an image, but for restartable ones."""
+        """Resolve the container's user. Layers are immutable and the writable layer is still empty, so the result is
+        cached per image, except for restartable containers.
+        """
         wanted = record.config.user or record.created.image.get("User") or ""
         key = record.created.layers, wanted, tuple(record.config.groups)
         found = None if record.config.restartable else self._users.get(key)
@@ -260,7 +263,7 @@ class Preparer:
                 self.volumes.furnish(directory, rootfs, mount.target, copy=not mount.no_copy and not mount.subpath)
 
     def _write_etc(self, record: Record, rootfs: int, files: Mapping[str, str]) -> None:
-        """Write through the overlay, which makes a copy of the image's directory first."""
+        """Write through the overlay, which copies up the image's /etc first."""
         if record.created.layers not in self._etc and not record.config.restartable and record.id not in self.lent:
             if len(self._etc) >= _MOST_KNOWN:
                 self._etc.clear()
@@ -269,8 +272,9 @@ class Preparer:
 
 
 def can_wait(config: pb.ContainerConfig) -> bool:
-    """Whether a container may be held before its start: another one's namespaces may be gone by then, and somebody's
-    filter may not let it wait."""
+    """Whether a container may be held before its start. It may not if it joins another container's namespaces, which
+    may be gone by then, or has a custom seccomp filter, which may forbid waiting.
+    """
     wanted = config.confinement
     joins = wanted.pid_namespace.startswith(OF_CONTAINER) or wanted.ipc_namespace.startswith(OF_CONTAINER)
     return not joins and not wanted.seccomp
@@ -281,7 +285,7 @@ def _asks_for_more(config: pb.ContainerConfig) -> bool:
 
 
 def _etc_files(record: Record, spec: Spec) -> dict[str, str]:
-    """Return the files of /etc that are every container's own."""
+    """Return the /etc files that are generated for every container."""
     return {
         "hostname": f"{spec.hostname}\n",
         "hosts": etc_files.hosts(spec.hostname, record.config.extra_hosts, record.config.domainname),
@@ -290,7 +294,9 @@ def _etc_files(record: Record, spec: Spec) -> dict[str, str]:
 
 
 def machines_resolver(files: Sequence[str | Path] = RESOLVER_FILES) -> str:
-    """Return the first of these files that names a server which containers can reach; the first of all if none does."""
+    """Return the content of the first file that lists a DNS server which containers can reach, else of the
+    first file.
+    """
     first = None
     for file in files:
         try:
@@ -320,7 +326,7 @@ def _with_env(spec: Spec, more: Sequence[str]) -> Spec:
 
 
 def _handed_over(spec: Spec, given: Handover) -> Iterator[tuple[str, Mount]]:
-    """Yield those mounts that we make, with the names by which they are handed over."""
+    """Yield the mounts that the daemon creates, with their `Handover` names."""
     names = ((f"mounts[{at}]", mount) for at, mount in enumerate(spec.mounts))
     return ((name, mount) for name, mount in names if name in given)
 

@@ -1,6 +1,6 @@
-"""A container as it is known: frozen facts, and what they say of it. Pure.
+"""The immutable record of a container, and what can be derived from it. Pure.
 
-How one becomes the next is `life`'s business.
+`lifecycle.py` defines the transitions from one record to the next.
 """
 
 import re
@@ -23,21 +23,21 @@ M = TypeVar("M", bound=Message)
 
 DEFAULT_GRACE_SECONDS = 10.0
 LOST_EXIT_CODE = 255
-"""Reported when nobody can know how a container ended."""
+"""Reported when a container's exit status is lost."""
 
 _ID = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9_.-]{0,63}")
 
 
 class Phase(Enum):
-    """How far a container is in its life; others are told its `state`."""
+    """The internal lifecycle phase; the API reports the coarser `state`."""
 
     CREATED = auto()
     GONE_EARLY = auto()
-    """Its end was heard of before its start."""
+    """Its exit was reported before its start."""
     RUNNING = auto()
     PAUSED = auto()
     ENDING = auto()
-    """Its first process has ended; what it leaves behind is being saved."""
+    """Its main process has exited; its output and exit status are being saved."""
     STOPPED = auto()
 
 
@@ -50,8 +50,9 @@ class ExitRecord(msgspec.Struct, frozen=True):
 
 
 class Exited(msgspec.Struct, frozen=True):
-    """What was heard of the end of its first process: what the spawner wrote, or its wait status alone. Neither: the
-    disk may know."""
+    """What is known of the main process's exit: the spawner's record, or only the wait status. With neither, the record
+    may be on disk.
+    """
 
     record: ExitRecord | None = None
     status: int | None = None
@@ -67,14 +68,16 @@ class Ending(msgspec.Struct, frozen=True):
 
 
 class Former(msgspec.Struct, frozen=True):
-    """The last life of a restartable container; exit code and error are those of a start that has failed since."""
+    """The previous run of a restartable container. If a start has failed since, exit code and error are
+    that start's.
+    """
 
     started_at: float
     outcome: Ending
 
 
 class Created(msgspec.Struct, frozen=True, omit_defaults=True):
-    """What creating fixes: the image as it was then, and the request (as protobuf bytes)."""
+    """What is fixed at creation: the image as it was then, and the request."""
 
     created_at: float
     image_id: str
@@ -82,9 +85,9 @@ class Created(msgspec.Struct, frozen=True, omit_defaults=True):
     image: dict[str, Any]
     """The image config's `config` object."""
     request: str = ""
-    """The `fingerprint` of the config that was asked for, where the record's may differ from that."""
+    """The `fingerprint` of the requested config, if the record's config may differ from it."""
     anonymous: tuple[str, ...] = ()
-    """Its volumes whose names were made up, and which outlive it."""
+    """The generated names of its anonymous volumes, which outlive it."""
 
 
 class Record(msgspec.Struct, frozen=True):
@@ -98,15 +101,15 @@ class Record(msgspec.Struct, frozen=True):
     limits: types.Resources | None = None
     """Limits that were updated since; None: those of the request."""
     tuning: types.Tuning | None = None
-    """The same of its tuning."""
+    """Likewise for its tuning."""
     paused: bool = False
     oom_kills: int = 0
-    """How many of its processes the kernel was seen to kill for its memory limit."""
+    """How many OOM kills have been detected in it."""
     health: pb.ContainerHealth | None = None
-    """What was reported of it; None: nobody checks it."""
+    """Its last reported health; None if it has no health check."""
     former: Former | None = None
     was_stopped: bool = False
-    """Somebody has asked a restartable one to end in this life."""
+    """A stop of this restartable container was requested during this run."""
     mounts: tuple[pb.MountInForce, ...] = ()
 
     def was_asked_for(self, config: pb.ContainerConfig) -> bool:
@@ -114,20 +117,20 @@ class Record(msgspec.Struct, frozen=True):
 
     @property
     def last_life(self) -> Former | None:
-        """What the next life of a container that does not run is to remember."""
+        """For a container that is not running: the `former` run that its next run will record."""
         if self.outcome is None or (self.former is not None and self.process is None):
             return self.former
         return Former(self.started_at, self.outcome)
 
     @property
     def input_can_end(self) -> bool:
-        """Whether its stdin ends with that of who is attached. A terminal has no end."""
+        """Whether its stdin is closed when the attached client's input ends. Never true for a terminal."""
         config = self.config
         return config.restartable and config.open_stdin and config.stdin_once and not config.tty
 
     @property
     def present_config(self) -> pb.ContainerConfig:
-        """The request, with the limits of now."""
+        """The requested config, with the current limits."""
         if self.limits is None:
             return self.config
         config = pb.ContainerConfig()
@@ -139,7 +142,7 @@ class Record(msgspec.Struct, frozen=True):
 
     @property
     def labels(self) -> dict[str, str]:
-        """Its own, and the image's below them, but for those that say whose a container is (`pyswarm.…`)."""
+        """Its labels over the image's, without the image's ownership labels (`pyswarm.…`)."""
         of_image = self.created.image.get("Labels") or {}
         kept = {name: str(value or "") for name, value in of_image.items() if not name.startswith("pyswarm.")}
         return {**kept, **self.config.labels}
@@ -150,7 +153,7 @@ class Record(msgspec.Struct, frozen=True):
 
     @property
     def is_alive(self) -> bool:
-        """Whether its first process was started and has not ended: it runs, or stands still."""
+        """Whether its main process was started and has not ended: it is running or paused."""
         return self.process is not None and self.outcome is None
 
     @property

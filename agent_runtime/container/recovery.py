@@ -1,12 +1,12 @@
-"""What became of the containers while no daemon was there: decided from the disk, the processes and the spawner.
+"""Crash recovery: determine what happened to each container while no daemon was running.
 
     outcome.json, or never cloned            nothing happened: SETTLED
-    exit.json                                it ended, the record says how: ENDED
-    its very process lives                   it runs: RUNNING
-    the spawner still holds it               its exit is about to be told: RUNNING
-    process gone, no record                  nobody can know how it ended, or the machine went down: LOST
+    exit.json                                it exited, and the record has its status: ENDED
+    its process is alive                     it is running: RUNNING
+    the spawner still owns it                its exit is about to be reported: RUNNING
+    process gone, no record                  its exit status is lost, or the host went down: LOST
 
-Must be asked after the spawner said hello: whatever it reaped before is on disk by then, the rest it will tell.
+Call after the spawner's hello: by then every exit that it has reaped is on disk, and it will report the others.
 """
 
 from collections.abc import Set
@@ -27,7 +27,7 @@ class Fate(Enum):
 
 @dataclass(frozen=True)
 class Discovery:
-    """A container and what became of it. `pidfd` is open when it is RUNNING (and not a zombie's last moment)."""
+    """A container and its recovered state. `pidfd` is open if it is RUNNING, unless it has only just exited."""
 
     record: Record
     fate: Fate
@@ -36,7 +36,7 @@ class Discovery:
 
 
 def judge(found: Found, *, alive: bool, owned: bool, machine: str) -> tuple[Fate, str]:
-    """Return its fate and, for LOST, what to tell people. Pure."""
+    """Return the container's recovered state and, for LOST, the error message. Pure."""
     if found.record.outcome is not None or found.process is None:
         return Fate.SETTLED, ""
     if found.exit is not None:
@@ -49,7 +49,7 @@ def judge(found: Found, *, alive: bool, owned: bool, machine: str) -> tuple[Fate
 
 
 def discover(found: list[Found], *, owned: Set[str], machine: str) -> list[Discovery]:
-    """Judge every container, opening a pidfd for each that runs."""
+    """Classify every container, opening a pidfd for each one that is running."""
     discoveries = []
     for container in found:
         undecided = container.record.outcome is None and container.process is not None and container.exit is None

@@ -1,8 +1,7 @@
-"""Erase what removed containers and volumes have left on disk, after they are gone and without anybody waiting for it.
+"""Erase the files of removed containers and volumes in the background.
 
-A container is gone when its directory has another name, which is one system call; to give back its fifteen inodes
-takes some thirty, and waits for the file system's journal. What is not erased when the daemon ends, the next one
-erases.
+Removing a container is one rename. Freeing its fifteen inodes takes about thirty system calls and waits for the file
+system's journal. The next daemon erases whatever is left when this one stops.
 """
 
 import asyncio
@@ -14,7 +13,7 @@ from pyswarm.proto.log import get_logger
 log = get_logger(__name__)
 
 MOST_WAITING = 256
-"""Containers that may wait to be erased: who removes more of them has to wait, so that the disk cannot fill up."""
+"""Above this many pending directories, callers have to wait, so that the disk cannot fill up."""
 
 
 class Removals:
@@ -26,13 +25,13 @@ class Removals:
         self._work: asyncio.Task[None] | None = None
 
     async def add(self, discarded: str) -> None:
-        """Have a directory erased, waiting if there are many."""
+        """Queue a directory to be erased, waiting if the queue is long."""
         self.begin([discarded])
         if self._work is not None and len(self._waiting) > MOST_WAITING:
             await asyncio.shield(self._work)
 
     def begin(self, discarded: Iterable[str]) -> None:
-        """Have directories erased."""
+        """Queue directories to be erased."""
         self._waiting += discarded
         if self._waiting and (self._work is None or self._work.done()):
             self._work = self._tasks.create_task(self._erase_all())
@@ -48,4 +47,4 @@ def _erase(taken: list[str]) -> None:
         try:
             remove_tree(discarded)
         except OSError as error:
-            log.error("cannot erase what is left; the next daemon tries again", path=discarded, error=error)
+            log.error("failed to erase a removed directory; the next daemon will retry", path=discarded, error=error)

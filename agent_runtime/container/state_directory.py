@@ -1,17 +1,22 @@
-"""Containers on disk: one directory each, there whole or not at all.
+"""Container state on disk: one directory per container, created and removed atomically.
 
-    <containers>/<id>/config.pb       the request          container.json  what creating fixed
-                      process.json    by the spawner: it was cloned         exit.json  by the spawner: it ended
-                      outcome.json    by the daemon: its end as reported; nothing changes afterwards
-                      limits.pb       limits that were updated since
-                      tuning.pb       the same of its tuning
-                      oom-kills       how many kills for memory were told
-                      config.json     the OCI spec it was started from
-                      upper/ work/    its writable layer    stdin stdout stderr  FIFOs    log/  its output
+    <containers>/<id>/
+        config.pb            the request
+        container.json       what was fixed at creation
+        process.json         written by the spawner: it was cloned
+        exit.json            written by the spawner: it exited
+        outcome.json         written by the daemon: its outcome as reported; nothing changes afterwards
+        limits.pb            updated limits
+        tuning.pb            updated tuning
+        oom-kills            how many OOM kills were reported
+        config.json          the OCI spec that it was started from
+        upper/ work/         its writable layer
+        stdin stdout stderr  FIFOs
+        log/                 its output
 
-A restartable container has more (`lives/files`), and loses those of one life at the start of the next.
+A restartable container has more files (`runs/files.py`); those of one run are deleted when the next run starts.
 
-Names with a leading dot are halves: being made, or being removed. Both are thrown away by the next daemon.
+Names with a leading dot are temporary directories, being created or removed. The next daemon erases them.
 """
 
 import os
@@ -64,12 +69,12 @@ class ProcessRecord(msgspec.Struct, frozen=True):
 
 
 _BEFORE_A_POWER_CUT = ProcessRecord(pid=0, start_ticks=0, started_at=0.0, machine="")
-"""Whoever it was: its container has been started, which only the machine's end can have kept from being written."""
+"""Stands in for a torn process.json: the container was started, and only a host crash can have torn the file."""
 
 
 @dataclass(frozen=True)
 class Found:
-    """A container as the disk tells it."""
+    """A container as loaded from disk."""
 
     record: Record
     process: ProcessRecord | None
@@ -80,9 +85,9 @@ class Found:
 class StateDirectory:
     root: Path
     _discarded: Iterator[int] = field(default_factory=count, init=False, compare=False)
-    """Numbers what is discarded: a name may be used again before the last container that had it is erased."""
+    """Numbers the discarded directories: an ID may be reused before its previous container has been erased."""
     _mark: str = field(default_factory=lambda: os.urandom(4).hex(), init=False, compare=False)
-    """In the names of our halves: those of a former daemon are still being erased."""
+    """Part of our temporary names, to tell them from a previous daemon's, which may still be being erased."""
 
     def path(self, container_id: str) -> Path:
         return self.root / container_id
@@ -95,8 +100,9 @@ class StateDirectory:
         mark_top_directory(self.root)
 
     def create(self, record: Record) -> None:
-        """Write a new container. It exists once its directory is renamed into place. Raises FailedPrecondition when the
-        disk does not take it."""
+        """Write a new container, which exists once its directory is renamed into place. Raises FailedPrecondition if
+        the write fails.
+        """
         aside = f"{self.root}/.new-{self._mark}-{record.id}"
         try:
             try:
@@ -108,8 +114,8 @@ class StateDirectory:
             with suppress(OSError):
                 remove_tree(aside)
             raise FailedPrecondition(
-                f"this node's disk does not take container {record.id}: {error.strerror}",
-                remedy=f"Make room, or have the disk repaired: `df -h {self.root}`, `df -i {self.root}`.",
+                f"failed to write container {record.id} to this node's disk: {error.strerror}",
+                remedy=f"Free disk space, or repair the disk: `df -h {self.root}`, `df -i {self.root}`.",
             ) from error
 
     def _create(self, record: Record, aside: bytes) -> None:
@@ -132,7 +138,7 @@ class StateDirectory:
         calls.make()
 
     def sync(self, container_id: str) -> None:
-        """Return when a new container is on the disk. Raises OSError."""
+        """Fsync a new container. Raises OSError."""
         folder = self.path(container_id)
         lives.sync([folder / "config.pb", folder / "container.json", folder, self.root])
 
@@ -157,24 +163,26 @@ class StateDirectory:
         return _read(self._file(container_id, EXIT_FILE), ExitRecord)
 
     def show_process(self, container_id: str) -> None:
-        """Show the record that the spawner has made ready of a container that waits. Raises OSError."""
+        """Publish the process record that the spawner prepared for a held container. Raises OSError."""
         show_record(self._file(container_id, PROCESS_FILE))
 
     def correct_process(self, container_id: str, process: dict[str, Any]) -> None:
-        """Put the time of its start into a record that was made ready before. Raises OSError."""
+        """Write the actual start time into a process record that was prepared earlier. Raises OSError."""
         correct_record(self._file(container_id, PROCESS_FILE), process)
 
     def process_record(self, container_id: str) -> ProcessRecord | None:
         return _read(self._file(container_id, PROCESS_FILE), ProcessRecord)
 
     def discard(self, container_id: str) -> str:
-        """Take a container away: it is gone at once, even if we die now. Return what is left, to be erased."""
+        """Remove a container atomically, by renaming its directory. Return the new path, to be erased."""
         aside = f"{self.root}/.dead-{self._mark}-{next(self._discarded)}"
         os.rename(f"{self.root}/{container_id}", aside)
         return aside
 
     def halves(self) -> list[str]:
-        """Return what is left of containers that a former daemon was making or removing, or that were damaged."""
+        """Return the directories of containers that a previous daemon was creating or removing, or that
+        were damaged.
+        """
         return [str(path) for path in self.root.glob(".*")]
 
     def load_all(self) -> list[Found]:
@@ -188,7 +196,7 @@ class StateDirectory:
                 else:
                     found.append(container)
             except OSError as error:
-                log.error("leaving a container out", directory=path.name, error=error)
+                log.error("skipping a container whose state cannot be read", directory=path.name, error=error)
         return found
 
     def _load(self, path: Path) -> Found | None:
@@ -227,12 +235,12 @@ class StateDirectory:
 def _root_of(layers: Sequence[str]) -> tuple[int, int, int]:
     """Return the owner, group and mode that an image gives the directory /.
 
-    Archives of a temporary directory say 700. Docker has 755 whatever they say, so that such images run as any user.
+    Archives of a temporary directory have mode 700. Docker uses 755 regardless, so that such images run as any user.
     """
     try:
         found = os.stat(layers[-1])
     except (IndexError, FileNotFoundError):
-        return 0, 0, 0o755  # an image without files; or the start says that a layer is gone
+        return 0, 0, 0o755  # an image without layers, or a missing layer, which the start reports
     mode = stat.S_IMODE(found.st_mode)
     return found.st_uid, found.st_gid, mode if mode & stat.S_IXOTH else mode | 0o055
 

@@ -1,4 +1,4 @@
-"""What containers use, and which processes they have, as messages. `usage_counts` reads what is counted."""
+"""`container stats` and `container top`: containers' resource usage and processes, as messages."""
 
 import asyncio
 import os
@@ -28,9 +28,9 @@ class Statistics:
         self._counts = UsageCounts(self._files)
 
     async def usage(self, ids: Sequence[str], *, pressure: bool, details: bool = False) -> pb.GetStatsResponse:
-        """Return what these containers have used; all that run, if none is named. One that does not run used nothing.
+        """Return the usage of these containers, or of all running ones if `ids` is empty. A stopped one has zero usage.
 
-        `pressure`: also how long they had to wait; `details`: also what the sums are made of. Raises NotFound.
+        `pressure`: include pressure stall information; `details`: include the breakdown of the totals. Raises NotFound.
         """
         running = self._inventory.running()
         records = [self._inventory.record(name) for name in ids] if ids else running

@@ -1,4 +1,4 @@
-"""Stop containers: ask them to end, kill those that do not, send them other signals."""
+"""Stop and kill containers: send the stop signal, then SIGKILL after the grace period; also send other signals."""
 
 import asyncio
 import signal
@@ -28,15 +28,16 @@ class Stopping:
         self._cgroups = cgroups
 
     async def stop(self, container_id: str, grace_seconds: float | None, signal_name: str = "") -> pb.Container:
-        """Ask it to stop, kill it after the grace period (None = its own), return when it is stopped. It is asked by
-        its own signal unless another one is named. A restartable one is never killed with a grace below 0."""
+        """Send the stop signal (or `signal_name`), kill the container after the grace period, and return once it has
+        stopped. None means its configured grace period; with a negative one, a restartable container is never killed.
+        """
         number = parse_signal(signal_name) if signal_name else None
         return await self._turns.carry_out(self._stop(self._inventory.entry(container_id), grace_seconds, number))
 
     async def end(self, container_id: str, *, seconds: float, because: str) -> None:
-        """Stop a container within its own grace period, but at most `seconds`, and leave nothing of its cgroup.
+        """Stop a container within its grace period, but at most `seconds`, and wait until its cgroup is removed.
 
-        `because` is told as its error, whatever its exit code: it did not end on its own account.
+        `reason` is reported as its error whatever its exit code, since it did not exit by itself.
         """
         entry = self._inventory.entry(container_id)
         entry.ended_because = because
@@ -47,12 +48,13 @@ class Stopping:
         async with entry.turn:
             if grant(entry.record, Wish.STOP) is Do.NOTHING:
                 return entry.record.to_message()
-            ended = entry.ended  # of this life: it may have another by the time that we look again
+            ended = entry.ended  # this run's event: the container may have been restarted by the time we check again
             self._note_wish(entry)
             self._signal(entry, number or entry.record.stop_signal)
             await self._thaw(entry)
         seconds = entry.record.grace_seconds if grace_seconds is None else grace_seconds
-        # Not in its turn: a grace period may be long, and who loses patience shall be able to stop or remove it faster.
+        # Wait without the lock: a grace period may be long, and another caller must be able to stop or remove it
+        # sooner.
         try:
             async with asyncio.timeout(None if seconds < 0 and entry.record.config.restartable else max(0.0, seconds)):
                 await ended.wait()
@@ -76,9 +78,9 @@ class Stopping:
         return entry.record.to_message()
 
     async def kill_all(self, entry: Entry) -> None:
-        """Kill a container that runs; return when it has ended. Call it in the container's turn. Raises Internal."""
+        """Kill a running container and wait for its exit. Call with its lock held. Raises Internal."""
         self._note_wish(entry)
-        # The first process of a pid namespace takes all others with it.
+        # The exit of PID 1 kills all other processes in its PID namespace.
         self._signal(entry, signal.SIGKILL)
         self._cgroups.kill(entry.record.id)
         await self._thaw(entry)
@@ -92,16 +94,18 @@ class Stopping:
             ) from None
 
     def _note_wish(self, entry: Entry) -> None:
-        """Let whoever starts containers again know that this one is meant to end, unless the machine goes down."""
+        """Record that the stop was requested, so that restart policies can tell; not during a host shutdown."""
         if entry.record.config.restartable and not entry.record.was_stopped and not entry.ended_because:
             try:
                 write_was_stopped(entry.directory)
             except OSError as error:
-                log.error("cannot write down that a container is stopped", container=entry.record.id, error=error)
+                log.error(
+                    "failed to record that the container was stopped on request", container=entry.record.id, error=error
+                )
             self._inventory.learn(entry, AskedToStop())
 
     async def _thaw(self, entry: Entry) -> None:
-        """Let a paused container go on, so that it can act on a signal, or die of one."""
+        """Resume a paused container, so that it can receive a signal."""
         if entry.record.phase is Phase.PAUSED:
             try:
                 await asyncio.to_thread(self._cgroups.freeze, entry.record.id, frozen=False)

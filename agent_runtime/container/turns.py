@@ -1,5 +1,7 @@
-"""Operations on one container take turns, and go on to their end when the caller goes away: half of one would leave
-things behind."""
+"""Serialize the operations on each container, and shield them from cancellation.
+
+An operation runs to completion even if its caller disconnects, because a partial one would leak resources.
+"""
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
@@ -25,18 +27,18 @@ class Turns:
 
     @asynccontextmanager
     async def turn(self, container_id: str) -> AsyncIterator[Entry]:
-        """Let nobody else do anything to a container meanwhile. For what leaves nothing behind when it is cut short."""
+        """Hold a container's lock. Not shielded: use it only for work that is safe to cancel."""
         entry = self._inventory.entry(container_id)
         async with entry.turn:
             self._inventory.check_present(entry)
             yield entry
 
     def record(self, container_id: str) -> Record:
-        """Return a container as it is now, whoever has its turn. Raises NotFound."""
+        """Return a container's current record without taking its lock. Raises NotFound."""
         return self._inventory.record(container_id)
 
     async def in_turn(self, container_id: str, change: Callable[[Entry], Awaitable[None]]) -> pb.Container:
-        """Let `change` do something to a container while nobody else does; return how it is then."""
+        """Run `change` shielded and under the container's lock; return the container's resulting state."""
 
         async def take_turn() -> pb.Container:
             async with self.turn(container_id) as entry:
@@ -46,7 +48,7 @@ class Turns:
         return await self.carry_out(take_turn())
 
     async def carry_out(self, operation: Coroutine[Any, Any, T]) -> T:
-        """Run an operation to its end even when the caller goes away."""
+        """Run an operation to completion even if the caller is cancelled."""
 
         answer: asyncio.Future[Callable[[], T]] = asyncio.get_running_loop().create_future()
 
@@ -64,14 +66,14 @@ class Turns:
             if not answer.done():
                 answer.cancel()  # the daemon stops
 
-        # Not `shield`, which the caller would wait for another turn of the loop longer.
+        # Not `asyncio.shield`, which would cost the caller one more loop iteration.
         task = self._tasks.create_task(run())
         self._operations.add(task)
         task.add_done_callback(end)
         return (await answer)()
 
     def close(self) -> None:
-        """Cut short what is under way: the next daemon cleans up."""
+        """Cancel the operations in progress; the next daemon cleans up."""
         for operation in self._operations:
             operation.cancel()
 

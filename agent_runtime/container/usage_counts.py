@@ -1,9 +1,9 @@
-"""Know what running containers have used, reading as little as that takes.
+"""Cache of running containers' resource usage, which avoids rereading the cgroups of idle containers.
 
-To read all that is counted for one takes the kernel a tenth of a millisecond, and most containers of a full node stand
-still at any moment. One whose CPU time is that of the last reading has not run since: its counts are those of then, but
-for what others do to it, such as taking back memory. So all that ran are read again, and of the others those whose
-reading is the oldest.
+Reading all counters of one container takes the kernel a tenth of a millisecond, and most containers on a full node are
+idle at any time. If a container's CPU time is unchanged, it has not run, so its counters are unchanged too, except for
+outside effects such as memory reclaim. Each call therefore rereads the containers that ran, plus the idle ones with the
+oldest readings.
 """
 
 import asyncio
@@ -21,14 +21,14 @@ from pyswarm.agent_runtime.kernel.cgroup_usage import Usage, UsageFiles
 from pyswarm.proto.v1 import runtime_pb2 as pb
 
 READ_AGAIN = 32
-"""How many containers that have not run are read again each time: with so few, nothing is ever old."""
+"""How many idle containers are reread on each call. On a node with no more than this, no reading is ever stale."""
 _WORTH_A_THREAD = 256
-"""Containers that are read side by side with others, where there are processors for it."""
+"""One more reader thread is used for every so many containers, up to the number of CPUs."""
 
 
 @dataclass(frozen=True)
 class _Known:
-    """A container as it was read. `clock` told its CPU time then; the larger `reading`, the later it was."""
+    """One reading of a container. `clock` was its CPU time then; `reading` is a sequence number."""
 
     record: Record
     clock: bytes
@@ -45,7 +45,9 @@ class UsageCounts:
         self._readings = 0
 
     async def read(self, asked: Sequence[Record], running: Sequence[Record]) -> dict[str, pb.ContainerStats]:
-        """Return the counts of those `asked` for by id; they are not to be changed. `running`: all that there are."""
+        """Return the stats of the `requested` containers by ID; do not modify them. `running`: all running
+        containers.
+        """
         self._readings += 1
         threads = min(len(os.sched_getaffinity(0)), 1 + len(asked) // _WORTH_A_THREAD)
         read = partial(self._read, before=self._known, reading=self._readings, most_again=READ_AGAIN // threads)

@@ -1,8 +1,8 @@
-"""The files of a container as its own processes see them, for somebody outside: its rootfs and what is mounted in it.
+"""Open a container's file system, with its mounts, as its own processes see it. Blocking.
 
-A container that lives has a mount namespace, which is entered. That of one that has ended is gone: its layers and its
-mounts are put together again in a namespace that nobody else is in. A thread that ends right afterwards does both, and
-nothing else there: whatever it opened or imported by a path would be the container's (CVE-2019-14271). Blocking.
+For a running container, its mount namespace is entered. For a stopped one, its layers and mounts are reassembled in a
+private namespace. Both happen in a short-lived thread that does nothing else, because anything it opened or imported by
+path would come from the container (CVE-2019-14271).
 """
 
 import os
@@ -32,9 +32,9 @@ _BOTH_EMPTY = n.MOVE_MOUNT_F_EMPTY_PATH | n.MOVE_MOUNT_T_EMPTY_PATH
 
 
 def view_of_process(pidfd: int, opened: list[int]) -> int:
-    """Return the root directory that a container's first process was given, wherever its own may be by now.
+    """Return the root directory of a container's mount namespace, even if its main process has changed its root since.
 
-    What is to be closed afterwards goes to `opened`. Raises ProcessLookupError when the process has ended.
+    Descriptors to close afterwards are added to `opened`. Raises ProcessLookupError if the process has exited.
     """
 
     def enter() -> int:
@@ -67,7 +67,7 @@ def _look(get_there: Callable[[], int], opened: list[int]) -> int:
         namespaces = os.open("/proc/thread-self/ns", _ROOT)
         opened.append(namespaces)
         opened.append(get_there())
-        # Mounts go away with the last who is in their namespace, or has it open.
+        # A namespace's mounts disappear once no process is in it or has it open.
         opened.append(os.open("mnt", os.O_RDONLY | os.O_CLOEXEC, dir_fd=namespaces))
         return opened[-2]
 
@@ -84,9 +84,9 @@ def _attached_rootfs(preparer: Preparer, record: Record, *, to_write: bool) -> i
 
 
 def _attach(wanted: Mount, root: int, *, makes_place: bool) -> None:
-    """Mount something of the machine's; what is not there any more, such as a task's secrets, is left out.
+    """Attach a bind mount from the host. A source that no longer exists, such as a task's secrets, is skipped.
 
-    `makes_place`: the container may never have run, so that nobody has made what it is mounted on.
+    `create_mount_point`: the container may never have run, so the mount point may be missing.
     """
     try:
         tree = bind_source(wanted)

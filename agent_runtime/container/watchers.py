@@ -1,7 +1,7 @@
-"""Tell subscribers about containers: the present state of all, then every container that changed.
+"""Watch streams of container state: the current state of all containers, then every change.
 
-A subscriber holds at most one message per container: a slow one misses intermediate states, never the latest, and
-cannot make us remember without bound.
+A subscriber's queue holds at most one message per container. A slow subscriber misses intermediate states but never the
+latest, and memory stays bounded.
 """
 
 import asyncio
@@ -23,7 +23,7 @@ class Watchers:
                 subscription.put(container)
 
     async def subscribe(self, present: Callable[[], Iterable[pb.Container]]) -> AsyncIterator[pb.Container]:
-        """Yield what `present` returns, then every change from that very moment on."""
+        """Yield what `present` returns, then every later change, without a gap."""
         subscription = _Subscription()
         for container in present():
             subscription.put(container)

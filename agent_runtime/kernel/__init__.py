@@ -1,1 +1,1 @@
-"""One door to the kernel: syscalls by ctypes, cgroups, mounts, capabilities, seccomp."""
+"""The runtime's only interface to the kernel: system calls by ctypes, cgroups, mounts, capabilities, seccomp."""

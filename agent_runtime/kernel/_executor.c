@@ -1,17 +1,16 @@
-/* Run a start program in a fresh clone: the executor in C. What a program is, kernel/program.py says; the same in pure
- * Python, kernel/executor.py.
+/* The C executor: run a start program in a fresh clone. kernel/program.py defines the format, and kernel/executor.py
+ * has the same executor in pure Python.
  *
- * A child that is to live in namespaces of its own shares our memory until it has reached execve (CLONE_VM), so that
- * no page is copied for it. It runs on a stack of its own, allocates nothing, calls nothing of the C library, whose
- * errno it would share with us, and has no signal handlers (CLONE_CLEAR_SIGHAND). It is cloned with CLONE_VFORK as
- * well: the kernel then never chooses it as a victim when its cgroup runs out of memory, which would take us along.
- * Since that suspends whoever clones until execve, and we must write down the child's pid before it may go on, a short
- * thread does it.
+ * A child with new namespaces shares our memory until execve (CLONE_VM), so that no page is copied for it. It runs on
+ * its own stack, allocates nothing, does not call the C library, whose errno it would share with us, and has no signal
+ * handlers (CLONE_CLEAR_SIGHAND). It is also cloned with CLONE_VFORK: the OOM killer then never chooses it when its
+ * cgroup runs out of memory, which would kill us too. CLONE_VFORK suspends the caller until execve, but we must record
+ * the child's pid before it continues, so a short-lived thread does the cloning.
  *
- * A child that joins a running container, whose processes may be hostile, or that waits for long before execve, gets a
- * copy of our memory instead. It gives all of it back at once but what it runs on, some 50 kB: pages that we change
- * meanwhile would otherwise be kept twice for every child that waits. Whoever makes many of them spares the kernel most
- * of the copy: `keep_from_children`.
+ * A child that joins a running container, whose processes may be hostile, or that waits a long time before execve, gets
+ * a copy of our memory instead. It immediately unmaps all but the 50 kB or so that it runs on; otherwise every page that
+ * we change meanwhile would be duplicated for each waiting child. A process that creates many such children avoids most
+ * of the copying with `keep_from_children`.
  */
 
 #define PY_SSIZE_T_CLEAN
@@ -55,7 +54,7 @@ struct operation {
     int32_t number;
     uint16_t save, skip;
     uint8_t kind[6];
-    uint16_t least;   /* a result below it counts as EPIPE: an end where a word was awaited */
+    uint16_t least;   /* a smaller result counts as EPIPE: EOF where a byte was expected */
     int64_t argument[6];
     struct { uint16_t error, skip; } expected[3];
 } __attribute__((packed));
@@ -198,7 +197,7 @@ static uint32_t run_operations(const struct job *job, uint32_t *error)
     return job->operations;
 }
 
-/* Unmap everything but what is kept. That a kernel refuses some of it costs memory, nothing else. */
+/* Unmap everything but the kept ranges. If the kernel refuses some of it, that only costs memory. */
 static void give_back(const struct job *job)
 {
     uintptr_t at = 0;
@@ -223,7 +222,7 @@ static void child(struct job *job)
     if (job->kept[0].end)
         give_back(job);
     call(SYS_close, job->gate_write, 0, 0, 0, 0, 0);
-    /* The gate opens when our parent has written down who we are. EOF: it died, nobody knows of us. */
+    /* The gate opens once the parent has recorded our pid. EOF: it died, and no record of us exists. */
     if (call(SYS_read, job->gate, (long)&byte, 1, 0, 0, 0) != 1)
         call(SYS_exit_group, 125, 0, 0, 0, 0, 0);
     failure.index = run_operations(job, &failure.error);

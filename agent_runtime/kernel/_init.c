@@ -1,5 +1,5 @@
-/* pid 1 of a container that is asked for one (`init: true`): starts the program, hands signals on to it, reaps every
- * process that is left to it, and ends as the program ends. Called as: pyswarm-init -- PROGRAM [ARGUMENT...]
+/* PID 1 of a container with `init: true`: starts the program, forwards signals to it, reaps orphaned processes, and
+ * exits with the program's status. Usage: pyswarm-init -- PROGRAM [ARGUMENT...]
  *
  * The program gets a process group of its own, and the terminal if there is one, so that what a terminal sends goes to
  * it alone. A program that cannot be executed ends it as a shell would: 127 if there is none, 126 otherwise.
@@ -183,8 +183,8 @@ __attribute__((used, noreturn)) static void run(long *stack)
         say("usage: pyswarm-init -- PROGRAM [ARGUMENT...]\n");
         call(__NR_exit_group, 2, 0, 0, 0);
     }
-    /* Blocked, signals wait until they are asked for, also those that the kernel would keep from a pid 1. So they are
-     * already where the runtime executed us: none may come in between. */
+    /* Blocked signals stay pending for sigtimedwait, including those that the kernel would discard for a PID 1. The
+     * runtime has already blocked them before execve, so none is lost in between. */
     call(__NR_rt_sigprocmask, SIG_SETMASK, (long)&every, 0, sizeof every);
     long program = call(__NR_clone, SIGCHLD, 0, 0, 0);
     if (program == 0)

@@ -1,6 +1,6 @@
-/* Work on files that lets go of the interpreter's lock once, and not for each system call: beside other threads every
- * call costs two more, and a change of threads. Who uses it, and the same in Python: kernel/trees.py, kernel/calls.py,
- * kernel/many_files.py.
+/* File operations that release the GIL once instead of for each system call. With other threads running, every release
+ * costs two more system calls and a context switch. The callers, which also have Python fallbacks, are kernel/trees.py,
+ * kernel/calls.py and kernel/many_files.py.
  */
 
 #define PY_SSIZE_T_CLEAN
@@ -14,7 +14,7 @@
 #include <sys/syscall.h>
 #include <unistd.h>
 
-/* A descriptor is open for each level: deeper trees are somebody else's. */
+/* Each level holds an open descriptor; deeper trees are left to the caller. */
 #define DEEPEST 64
 
 static int remove_named(int parent, const char *name, int is_directory, int depth);
@@ -187,7 +187,7 @@ static PyObject *unlocked_make_calls(PyObject *module, PyObject *list)
     return results;
 }
 
-/* What was read of all files stands in one buffer, one after the other. */
+/* The contents of all files are stored consecutively in one buffer. */
 struct text { size_t begin, length; int error; };
 struct buffer { char *bytes; size_t size, used; };
 

@@ -1,8 +1,7 @@
-"""Make several system calls, one after the other, as if they were one: in C where that was built, else in Python.
+"""Batches of system calls, run in one step: in C if that was built, else in Python.
 
-What a container needs before it is cloned takes some hundred of them. Called one by one from Python, beside threads
-that do the same, each gives up the interpreter's lock and waits for it again. Here the lock is given up once for all.
-Standard library only.
+Preparing a container takes about a hundred system calls. Made one by one from Python, next to other threads that do the
+same, each releases the GIL and waits for it again. A batch releases it only once. Standard library only.
 """
 
 import errno
@@ -20,7 +19,7 @@ else:
     HAS_NATIVE = True
 
 Call = tuple[int | bytes, ...]
-"""Number, least result that is a success, errno that is none the less expected (0: none), arguments."""
+"""Number, smallest result that is a success, tolerated errno (0: none), arguments."""
 
 _FIRST_RESULT = 1 << 62
 """An argument from here on stands for the result of an earlier call."""
@@ -29,15 +28,17 @@ _OPENAT, _WRITE, _CLOSE = n.SYS["openat"], n.SYS["write"], n.SYS["close"]
 
 
 class Calls:
-    """Calls to be made together. Each method returns what stands for its result, as an argument of later ones."""
+    """A batch of system calls. Each method returns a reference to its result, usable as an argument of later calls."""
 
-    # A container's life adds some ninety calls: what only a failure needs to know is found out then.
+    # A container's lifecycle adds about ninety calls, so details needed only for errors are computed on failure.
 
     def __init__(self) -> None:
         self._calls: list[Call] = []
 
     def call(self, name: str, *arguments: int | bytes, least: int = 0, tolerated: int = 0) -> int:
-        """Strings end with their first NUL byte. An expected failure is a result, -errno, and the next call is made."""
+        """Add a call. Strings end at their first NUL. A tolerated failure has the result -errno, and the
+        batch goes on.
+        """
         calls = self._calls
         calls.append((n.SYS[name], least, tolerated, *arguments))
         return _FIRST_RESULT + len(calls) - 1
@@ -49,7 +50,7 @@ class Calls:
     def write_file(
         self, folder: int, name: bytes, *words: bytes, flags: int = 0, mode: int = 0, optional: bool = False
     ) -> None:
-        """Write to a file below the directory `folder`, each word on its own; an `optional` one may be missing."""
+        """Write to a file in the directory `folder`, one write per word; an `optional` file may be missing."""
         calls = self._calls
         file = _FIRST_RESULT + len(calls)
         missing, unopened = (errno.ENOENT, errno.EBADF) if optional else (0, 0)
@@ -82,14 +83,14 @@ class Calls:
 
     def _path_of(self, at: int) -> list[str]:
         number, _, _, *arguments = self._calls[at]
-        if number == _WRITE:  # the file's: what was to be written is nobody's business
+        if number == _WRITE:  # report the file's path, never the data
             file = int(arguments[0]) - _FIRST_RESULT
             return self._path_of(file) if file >= 0 else []
         return [os.fsdecode(each) for each in arguments if isinstance(each, bytes)][:1]
 
 
 class Results:
-    """What calls have returned: `results[what stands for it]`."""
+    """The results of a batch, indexed by the references that its methods returned."""
 
     def __init__(self, results: list[int]) -> None:
         self._results = results

@@ -1,4 +1,4 @@
-"""Capabilities: their numbers, Docker's default set, and what `cap_add`/`cap_drop` make of it. Pure."""
+"""Linux capabilities: their numbers, Docker's default set, and how `cap_add` and `cap_drop` change it. Pure."""
 
 from collections.abc import Sequence
 
@@ -13,7 +13,7 @@ NAMES: tuple[str, ...] = (
     "CAP_AUDIT_CONTROL", "CAP_SETFCAP", "CAP_MAC_OVERRIDE", "CAP_MAC_ADMIN", "CAP_SYSLOG", "CAP_WAKE_ALARM",
     "CAP_BLOCK_SUSPEND", "CAP_AUDIT_READ", "CAP_PERFMON", "CAP_BPF", "CAP_CHECKPOINT_RESTORE",
 )  # fmt: skip
-"""Every capability; its place is its number."""
+"""Every capability; the index is its number."""
 
 NUMBERS = {name: number for number, name in enumerate(NAMES)}
 
@@ -24,7 +24,7 @@ DEFAULT: frozenset[str] = frozenset(
         "CAP_AUDIT_WRITE",
     }
 )  # fmt: skip
-"""What Docker gives a container that asks for nothing."""
+"""Docker's default set."""
 
 
 def effective(add: Sequence[str], drop: Sequence[str]) -> frozenset[str]:

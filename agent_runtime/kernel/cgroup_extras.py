@@ -1,6 +1,6 @@
-"""What few containers' cgroups need: a place apart, devices, CPUs of their own, block I/O, real time. Blocking.
+"""Custom cgroups, which few containers need: a separate parent, extra devices, cpusets, block I/O, real time. Blocking.
 
-`cgroups.py` knows of such a container only where it is (`cgroup_places.py`), so all others pay nothing for this.
+`manager.py` only knows such a container's path (`paths.py`), so other containers pay nothing for these features.
 """
 
 import errno
@@ -19,9 +19,10 @@ from pyswarm.proto.errors import FailedPrecondition, InvalidArgument
 
 
 def parent_for(cgroups: Cgroups, wanted: str) -> str:
-    """Return the cgroup above a container that is apart (pure). Raises InvalidArgument.
+    """Return the parent cgroup of a container with a separate cgroup (pure). Raises InvalidArgument.
 
-    An absolute path and a slice of systemd's count from the top, any other name from our own place for such containers.
+    An absolute path or a systemd slice is relative to the hierarchy's root; any other name is relative to our own
+    parent for such containers.
     """
     if wanted.endswith(".slice") and "/" not in wanted:
         words = wanted.removesuffix(".slice").split("-")
@@ -33,8 +34,9 @@ def parent_for(cgroups: Cgroups, wanted: str) -> str:
 
 
 def create_apart(cgroups: Cgroups, name: str, parent: str, limits: Limits, devices: Sequence[str] | None) -> None:
-    """Make a container's cgroup below `parent`. It may use the usual `devices` and these (lines of the devices cgroup);
-    None: all. Raises OSError."""
+    """Create a container's cgroup below `parent`. It may use the default devices plus `devices` (rules in the syntax of
+    the devices cgroup), or all if that is None. Raises OSError.
+    """
     with cgroups.places.changing:
         cgroups.places.put(name, f"{parent}/{name}")
         for top in cgroups.layout.joined:
@@ -78,7 +80,7 @@ def _make_ready(cgroups: Cgroups, name: str, top: Path, setting: Setting) -> Non
     elif setting.controller == "cpuset" and top == cgroups.layout.unified:
         cgroups.hand_down_controllers(str(folder.parent.relative_to(top)), ("cpuset",))
     elif top in cgroups.optional.values() and name not in cgroups.places.known:
-        # One that runs already, and has had no use for these hierarchies so far.
+        # A running container that has not needed these hierarchies so far.
         with cgroups.places.changing:
             cgroups.places.put(name, cgroups.place(name))
             _make_optional(cgroups, name)
@@ -101,7 +103,9 @@ def _make_optional(cgroups: Cgroups, name: str) -> None:
 
 
 def _grant_real_time(cgroups: Cgroups, top: Path, folder: Path, runtime_us: int) -> None:
-    """A cgroup has no more real time than its parent: ours gets what its children need. Another is its maker's."""
+    """A cgroup's real-time budget cannot exceed its parent's, so raise our parent's as needed. A foreign parent is left
+    alone.
+    """
 
     def number(of: Path, what: str) -> int:
         return int((of / f"cpu.rt_{what}_us").read_text())
@@ -120,7 +124,7 @@ def _grant_real_time(cgroups: Cgroups, top: Path, folder: Path, runtime_us: int)
 
 
 def lacks_of(cgroups: Cgroups) -> frozenset[str]:
-    """Return what this kernel cannot do, in the words of `proto/codec/kernel_lacks.py`."""
+    """Return the features that this kernel lacks, as named in `proto/codec/kernel_lacks.py`."""
     tops, unified = cgroups.layout.v1 | cgroups.optional, cgroups.layout.unified
     own = None if unified is None else unified / cgroups.parent
 

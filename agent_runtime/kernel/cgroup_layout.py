@@ -1,4 +1,4 @@
-"""Which cgroup hierarchies this machine has: v1, v2 or both (hybrid). Pure but for reading mountinfo."""
+"""Detect the host's cgroup hierarchies: v1, v2 or both (hybrid). Pure, except for reading mountinfo."""
 
 from collections.abc import Iterable
 from dataclasses import dataclass, field
@@ -11,9 +11,9 @@ V1_CONTROLLERS = ("cpu", "cpuacct", "memory", "pids", "devices", "freezer")
 V1_EVERY_CONTROLLER = (*V1_CONTROLLERS, "cpuset", "blkio", "hugetlb", "net_cls", "net_prio", "perf_event", "rdma")
 """Those a config.json may set something in."""
 V2_CONTROLLERS = ("memory", "cpu", "pids")
-"""Memory first: a cgroup with processes would hand the others down, and then never memory."""
+"""Memory comes first: a cgroup with processes would accept the other controllers, and then never memory."""
 V2_OBSERVED = ("io",)
-"""Handed down where they exist, for what they count; nothing is limited by them."""
+"""Enabled where they exist, only for their counters; they limit nothing."""
 REQUIRED = ("cpu", "memory", "pids")
 
 
@@ -43,7 +43,7 @@ class Layout:
 
     @property
     def hierarchies(self) -> tuple[Path, ...]:
-        """Mount points in which there is anything of ours."""
+        """Mount points in which we have any directory."""
         return tuple(dict.fromkeys((*self.joined, *((self.cpuset,) if self.cpuset else ()))))
 
 

@@ -1,8 +1,8 @@
-"""What a container's limits mean as cgroup files, v1 and v2. Pure.
+"""Translate a container's limits to cgroup v1 and v2 files. Pure.
 
-Values come from the model: CPUs in billionths, memory in bytes, number of processes; 0 means no limit, but for
-processes, of which there is a default. Who limits memory has no swap unless it is asked for: a container that may use
-64 MiB may not use 64 MiB more on disk.
+Values are in the model's units: nano-CPUs, bytes of memory, number of processes. 0 means no limit, except for
+processes, which have a default. A memory limit disables swap unless swap is requested: a container limited to 64 MiB
+may not use another 64 MiB on disk.
 """
 
 from dataclasses import dataclass
@@ -21,11 +21,11 @@ class Limits:
     memory_bytes: int = 0
     pids: int = 0
     swap_bytes: int = 0
-    """Besides a memory limit; -1: as much as there is."""
+    """Swap in addition to the memory limit; -1 is unlimited."""
 
     @property
     def processes(self) -> str:
-        """What both versions limit."""
+        """The value of pids.max, in both versions."""
         return "max" if self.pids >= PIDS_MAX else str(self.pids or DEFAULT_PIDS)
 
     @property
@@ -64,7 +64,7 @@ DEVICES_ALLOWED_ONLY = (
     *(Setting("devices", "devices.allow", rule) for rule in DEVICES_ALLOWED),
 )
 AS_MADE = frozenset((Setting("cpu", "cpu.cfs_period_us", str(PERIOD_MICROSECONDS)),))
-"""What holds for a new cgroup anyway. To write it would cost: the kernel then looks at all cgroups there are."""
+"""Settings that a new cgroup has anyway. Writing them is expensive, as the kernel then visits all cgroups."""
 
 
 def v1_settings(limits: Limits) -> list[Setting]:

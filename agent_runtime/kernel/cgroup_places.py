@@ -1,7 +1,7 @@
-"""Where those containers have their cgroups that cannot be below the parent of all others.
+"""The cgroup paths of containers that cannot be below the common parent cgroup.
 
-That parent keeps its children from all but the usual devices, which spares each start the rules. A container with
-devices or a parent of its own is elsewhere, and a link of its name says where, so that the next daemon finds it.
+The common parent allows only the default devices, which saves writing device rules at each start. A container with
+extra devices or a custom parent is elsewhere. A symlink with its name records the path for the next daemon.
 """
 
 import os
@@ -10,18 +10,18 @@ from pathlib import Path
 
 
 class Places:
-    """Paths from the top of a hierarchy, by container. Without a `folder` they are kept in memory alone."""
+    """Paths relative to a hierarchy's root, by container. Without a `folder` they are only held in memory."""
 
     def __init__(self, folder: Path | None = None) -> None:
         self._folder = folder
         self.known: dict[str, str] = {}
         self.changing = threading.Lock()
-        """Held while directories above a container's own are made or removed: others share them."""
+        """Held while shared parent directories are created or removed."""
         if folder is not None and folder.is_dir():
             self.known.update({link.name: os.readlink(link) for link in folder.iterdir()})
 
     def put(self, name: str, place: str) -> None:
-        """Note a place, before anything is made there. Raises OSError."""
+        """Record a path, before the cgroup is created. Raises OSError."""
         self.forget(name)
         if self._folder is not None:
             self._folder.mkdir(parents=True, exist_ok=True)

@@ -1,8 +1,8 @@
-"""What containers have used so far: CPU, memory, processes, block I/O, network, and how long they had to wait (PSI).
+"""Read containers' resource usage: CPU, memory, processes, block I/O, network, and pressure stall information (PSI).
 
-Which files tell it depends on which cgroup version has each controller; they are read for many containers in one go,
-and parsed here. A file that is missing, because the kernel has no such thing or the container has just gone, counts as
-zero or None. Rates are the reader's business.
+The files depend on which cgroup version has each controller. They are read for many containers in one batch. A file
+that is missing, because the kernel lacks it or the container has just gone, counts as zero or None. Computing rates is
+left to the caller.
 """
 
 import os
@@ -14,7 +14,7 @@ from pyswarm.agent_runtime.kernel.many_files import read_files
 
 _TICK_NANOSECONDS = 1_000_000_000 // os.sysconf("SC_CLK_TCK")
 _UNLIMITED = 1 << 62
-"""v1 tells "no limit" as a number of about 2^63."""
+"""v1 shows "no limit" as a number of about 2^63."""
 _PRESSURES = ("cpu", "memory", "io")
 
 Texts = Mapping[str, bytes]
@@ -33,8 +33,7 @@ class Pressure:
 
 @dataclass(frozen=True)
 class Usage:
-    """Times in nanoseconds, sizes in bytes; a limit of 0 is none. `memory` counts what nobody used lately, `inactive`,
-    too."""
+    """Times in nanoseconds, sizes in bytes; a limit of 0 is none. `memory` includes `memory_inactive`."""
 
     cpu: int
     cpu_user: int
@@ -49,20 +48,20 @@ class Usage:
     read: int
     written: int
     pressure: dict[str, Pressure]
-    """By resource: cpu, memory, io; those that this kernel tells."""
+    """By resource (cpu, memory, io), for those that this kernel reports."""
 
 
 @dataclass(frozen=True)
 class UsageFiles:
-    """Where the cgroups of a machine tell what they have used: files by name, each with the parent's directory."""
+    """The cgroup files with usage counters on this host: each file name maps to the parent cgroup's directory."""
 
     clock: tuple[str, str]
-    """The parent's directory and the file that tells the CPU time used: where that is unchanged, nothing has run."""
+    """The parent's directory and the file with the CPU time. If its content is unchanged, the container has not run."""
     counters: dict[str, str]
     limits: dict[str, str]
     pressure: dict[str, str]
     from_parent: Callable[[str], str] = str
-    """Tells a container's directory."""
+    """Returns a container's directory relative to the parent."""
 
     @staticmethod
     def of(cgroups: Cgroups) -> "UsageFiles":
@@ -92,7 +91,7 @@ class UsageFiles:
 
 
 def read_usage(cgroups: Cgroups, name: str) -> Usage:
-    """Return all that is told of the container `name`. Raises OSError."""
+    """Return the complete usage of the container `name`. Raises OSError."""
     files = UsageFiles.of(cgroups)
     (clock,) = read_clocks(files, [name])
     (texts,) = _read_texts(files.counters | files.limits | files.pressure, [files.from_parent(name)])
@@ -111,13 +110,13 @@ def read_usages(files: UsageFiles, containers: Sequence[tuple[str, bytes]]) -> l
 
 
 def read_clocks(files: UsageFiles, names: Sequence[str]) -> list[bytes]:
-    """Return what tells the CPU time of each container; nothing for one that is gone. Raises OSError."""
+    """Return the content of each container's CPU time file; empty for one that is gone. Raises OSError."""
     parent, file = files.clock
     return [text or b"" for text in read_files([f"{parent}{files.from_parent(name)}/{file}" for name in names])]
 
 
 def read_pressures(files: UsageFiles, names: Sequence[str]) -> list[dict[str, Pressure]]:
-    """Return the pressure on each resource of which the kernel tells one, for each container. Raises OSError."""
+    """Return each container's pressure for the resources that the kernel reports. Raises OSError."""
     return [parse_pressures(texts) for texts in _read_texts(files.pressure, [*map(files.from_parent, names)])]
 
 
@@ -127,7 +126,7 @@ def _read_texts(files: Mapping[str, str], names: Sequence[str]) -> list[Texts]:
 
 
 def parse_usage(texts: Texts, block_io: tuple[int, int]) -> Usage:
-    """Return what a container's files say; `block_io` are bytes read and written."""
+    """Parse a container's cgroup files; `block_io` are bytes read and written."""
     return Usage(
         *(_cpu_v1(texts) if "cpuacct.usage" in texts else _cpu_v2(texts.get("cpu.stat", b""))),
         *_memory(texts),
@@ -160,7 +159,7 @@ def _cpu_v2(stat: bytes) -> tuple[int, int, int, int, int]:
 
 
 def _memory(texts: Texts) -> tuple[int, int, int]:
-    """Return what is used, how much of that nobody used lately, and the limit."""
+    """Return the memory usage, its inactive part, and the limit."""
     stat = texts.get("memory.stat", b"")
     if "memory.usage_in_bytes" in texts:
         limit = _number(texts, "memory.limit_in_bytes")
@@ -171,7 +170,7 @@ def _memory(texts: Texts) -> tuple[int, int, int]:
 
 def _read_block_io(containers: Sequence[Texts]) -> list[tuple[int, int]]:
     """Return bytes (read, written) of containers whose counters these are. Raises OSError."""
-    # Where the controller tells nothing, a process counts for itself and the children it has waited for.
+    # Without io.stat, sum /proc/PID/io, which covers a process and the children it has reaped.
     pids = [() if texts.get("io.stat") else _processes(texts) for texts in containers]
     counted = iter(read_files([f"/proc/{pid}/io" for each in pids for pid in each]))
     return [
@@ -207,7 +206,7 @@ def parse_pressures(texts: Texts) -> dict[str, Pressure]:
 
 
 def parse_pressure(text: str) -> Pressure:
-    """Return what a pressure file tells; older kernels have no `full` line for the CPU."""
+    """Parse a pressure file; older kernels have no `full` line for the CPU."""
     lines: dict[str, tuple[tuple[float, float, float], int]] = {}
     for line in text.splitlines():
         kind, *words = line.split()

@@ -1,11 +1,10 @@
-"""What a container sees of its cgroups of version 1: below /sys/fs/cgroup, read-only, as Docker shows them.
+"""A container's view of its v1 cgroups: read-only below /sys/fs/cgroup, as in Docker.
 
-Programs size themselves by these files. Some, Java among them, believe none of it unless memory, cpu, cpuacct and
-cpuset are all there, each with the cgroup that the program is in. No ordinary container has a cpuset of its own: they
-are all in their parent's, which has every CPU.
+Programs size themselves by these files. Some, such as Java, ignore them unless memory, cpu, cpuacct and cpuset are all
+mounted, each showing the program's cgroup. Ordinary containers have no cpuset of their own: they all share their
+parent's, which has every CPU.
 
-Nothing can be made in the directory that sysfs has for them. So a directory of ours is mounted there first, which has a
-place for each.
+Nothing can be created in sysfs's fs/cgroup, so a directory of ours with the mount points is mounted there first.
 """
 
 from collections.abc import Mapping
@@ -19,22 +18,23 @@ _SHOWN = ("memory", "cpu", "cpuacct", "pids")
 
 @dataclass(frozen=True)
 class CgroupView:
-    """`places` is our directory; `folders` tells by place where the parent of what is shown there is, `shared` where
-    what is the same for all containers is."""
+    """`mount_points` is our directory of mount points. By mount point name, `folders` has the parent of the containers'
+    cgroups, and `shared` the cgroups that are the same for all containers.
+    """
 
     places: Path
     folders: Mapping[str, Path]
     shared: Mapping[str, Path]
 
     def source(self, place: str, container_id: str) -> str:
-        """Return which directory a container sees at a place; "" is the one that has them all."""
+        """Return the directory that a container sees at the mount point `name`; "" is the directory of mount points."""
         if not place:
             return str(self.places)
         return str(self.shared[place] if place in self.shared else self.folders[place] / container_id)
 
 
 def make_view(layout: Layout, parent: str, places: Path) -> CgroupView | None:
-    """Make our directory; None on a machine where version 2 shows everything."""
+    """Create the directory of mount points; return None on a host with only cgroup v2."""
     if not layout.v1:
         return None
     tops = {name: top for name, top in layout.v1.items() if name in _SHOWN}
@@ -51,7 +51,7 @@ def make_view(layout: Layout, parent: str, places: Path) -> CgroupView | None:
 
 
 def inherit_cpus(folder: Path) -> None:
-    """Give a new v1 cpuset its parent's CPUs: without any, nothing can be put into it."""
+    """Give a new v1 cpuset its parent's CPUs and memory nodes; no process can join an empty one."""
     for name in ("cpuset.cpus", "cpuset.mems"):
         if not (folder / name).read_text().strip():
             (folder / name).write_text((folder.parent / name).read_text().strip())

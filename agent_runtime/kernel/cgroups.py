@@ -1,7 +1,7 @@
-"""Containers' cgroups: made, limited, observed, killed and removed, whichever versions the machine has.
+"""Create, limit, freeze, kill and remove containers' cgroups, on v1, v2 and hybrid hosts.
 
-Every container has one directory, named by its id, under one parent of ours in each hierarchy; never under the
-cgroup we happen to run in. The few that cannot be there are noted in `places`, and made by `cgroup_extras.py`.
+Every container has one directory, named by its ID, under our parent cgroup in each hierarchy, never under the cgroup
+that the daemon happens to run in. The few that must be elsewhere are recorded in `paths` and created by `custom.py`.
 """
 
 import errno
@@ -41,14 +41,16 @@ _FREEZE_SECONDS = 10.0
 _FIRST_PAUSE_SECONDS = 0.0005
 
 _Words = tuple[bytes, bytes, tuple[bytes, ...], bool]
-"""The parent's directory in a hierarchy, a file in a container's own one, what to write to it, whether it may be
-missing."""
+"""The parent's directory in a hierarchy, a file in a container's cgroup, the values to write, and whether the file may
+be missing.
+"""
 
 
 @dataclass(frozen=True)
 class Cgroups:
-    """All containers' cgroups under `parent`, a relative path such as `pyswarm`. Up to `given`, another manager hands
-    down controllers (delegation.py)."""
+    """All containers' cgroups under `parent`, a relative path such as `pyswarm`. Up to `given`, another cgroup manager
+    enables the controllers (delegation.py).
+    """
 
     layout: Layout
     parent: str
@@ -57,7 +59,7 @@ class Cgroups:
 
     @property
     def apart(self) -> str:
-        """The parent of containers that the usual one would keep from their devices; it is there while they are."""
+        """The parent of containers that need devices which the common parent denies. It exists only while they do."""
         return f"{self.parent}.apart"
 
     @property
@@ -67,27 +69,27 @@ class Cgroups:
 
     @cached_property
     def optional(self) -> dict[str, Path]:
-        """The v1 hierarchies in which only containers with a noted place have a directory."""
+        """The v1 hierarchies in which only containers with a recorded path have a directory."""
         tops = {"cpuset": self.layout.cpuset, "blkio": self.layout.blkio}
         return {controller: top for controller, top in tops.items() if top is not None}
 
     @cached_property
     def shown_to_the_privileged(self) -> dict[str, Path]:
-        """Every hierarchy by each name under which programs look for it; none where version 2 is all there is."""
+        """Every hierarchy under each name that programs look for; empty on a host with only v2."""
         tops = self.layout.v1 | self.optional
         return tops | {top.name: top for top in (*tops.values(), self.layout.unified) if top is not None and tops}
 
     def place(self, name: str) -> str:
-        """Return a container's directory, from the top of a hierarchy."""
+        """Return a container's cgroup, relative to a hierarchy's root."""
         return self.places.known.get(name) or f"{self.parent}/{name}"
 
     def from_parent(self, name: str) -> str:
-        """Return the same from the parent, which is its name for nearly all."""
+        """Return a container's cgroup relative to the parent, which for nearly all is just its name."""
         place = self.places.known.get(name)
         return name if place is None else os.path.relpath(place, self.parent)
 
     def prepare(self) -> None:
-        """Make the parent in every hierarchy and hand it v2 controllers. Call once at start."""
+        """Create the parent in every hierarchy and enable its v2 controllers. Call once at start."""
         if Path(self.parent).is_absolute() or ".." in Path(self.parent).parts or not Path(self.parent).parts:
             raise FailedPrecondition(
                 f"cgroup-parent {self.parent!r} is not a relative path",
@@ -102,18 +104,21 @@ class Cgroups:
             self.hand_down_controllers(self.parent)
         if "devices" in self.layout.v1:
             self._restrict_devices(self.layout.v1["devices"] / self.parent)
-        elif self.layout.unified and not in_user_namespace():  # nobody can make a device there
+        elif self.layout.unified and not in_user_namespace():  # no device can be created in a user namespace
             _filter_devices(self.layout.unified / self.parent)
 
     def _restrict_devices(self, folder: Path) -> None:
-        """Allow the parent what a container may use: children begin with the same, and need not be told."""
+        """Restrict the parent to the default devices. Children inherit the rules, so they need not be
+        written for each.
+        """
         try:
             for setting in DEVICES_ALLOWED_ONLY:
                 small_files.tell(folder / setting.file, setting.value.encode())
         except OSError as error:
             if error.errno != errno.EINVAL:
                 raise
-            # There are containers already. Those of an older version had to be told, and so are all others for now.
+            # The parent already has children, from an older version. Until they are gone, rules are written per
+            # container.
 
     @cached_property
     def _inherits_devices(self) -> bool:
@@ -128,7 +133,9 @@ class Cgroups:
         return tuple(os.fsencode(f"{top / self.parent}/") for top in self.layout.joined)
 
     def hand_down_controllers(self, parent: str, controllers: Sequence[str] = V2_CONTROLLERS) -> None:
-        """Enable, on `parent` and all above it, what a v2 container limits; children get only what is handed down."""
+        """Enable v2 controllers on `parent` and all its ancestors; children have only those that their
+        parent enables.
+        """
         top, wanted = self.layout.unified, [name for name in controllers if name not in self.layout.v1]
         if not wanted or top is None:
             return
@@ -161,7 +168,9 @@ class Cgroups:
 
     @cached_property
     def _files_of(self) -> Callable[[Limits, bool], tuple[_Words, ...]]:
-        """What to write for limits, to cgroups that are new or not: containers of a service have the same."""
+        """Cached: the writes for given limits, for new or reused cgroups. The containers of a service have the same
+        ones.
+        """
         return lru_cache(maxsize=64)(self._decide_files)
 
     def _decide_files(self, limits: Limits, are_new: bool) -> tuple[_Words, ...]:
@@ -218,14 +227,14 @@ class Cgroups:
 
     def attach_files(self, name: str) -> list[str]:
         """Return the files a process with one thread writes `0` to in order to join the container's v1 cgroups."""
-        # Not cgroup.procs: that would take a lock which makes the machine wait for all its CPUs.
+        # Not cgroup.procs, whose global lock has to wait for all CPUs.
         if name in self.places.known:
             return [f"{top / self.place(name)}/tasks" for top in self._tops_of(name) if top != self.layout.unified]
         return [*(f"{parent}{name}/tasks" for parent in self._v1_parents), *self._shared_tasks]
 
     @cached_property
     def _shared_tasks(self) -> tuple[str, ...]:
-        """The same of a cgroup that all containers are in: see `cgroup_view`."""
+        """The `tasks` file of the cpuset that all containers share: see `view.py`."""
         return (f"{self.layout.cpuset / self.parent}/tasks",) if self.layout.cpuset else ()
 
     @cached_property
@@ -290,7 +299,7 @@ class Cgroups:
             try:
                 with _removed_is_not_found():
                     small_files.tell(self.layout.unified / self.place(name) / "cgroup.kill", b"1")
-                    return  # whoever is in a v1 hierarchy was born in this one
+                    return  # every process in the v1 cgroups was cloned into this one
             except FileNotFoundError:
                 pass  # Linux before 5.14: one by one, below
         for pid in self.processes(name):
@@ -311,7 +320,7 @@ class Cgroups:
                 _freeze_v1(self.layout.v1["freezer"] / self.place(name), frozen=frozen)
 
     def is_frozen(self, name: str) -> bool:
-        """Return whether the container was told to stand still; one that is gone was not."""
+        """Return whether the container's cgroup is set to frozen; False if it is gone."""
         if self.layout.unified:
             path = self.layout.unified / self.place(name) / "cgroup.freeze"
         else:
@@ -334,7 +343,7 @@ class Cgroups:
             self._leave_place(name)
 
     def _leave_place(self, name: str) -> None:
-        """Remove the directories of ours that were there for this container alone. A parent from the top stays."""
+        """Remove our parent directories that existed only for this container. A parent given by absolute path stays."""
         with self.places.changing:
             ours = [folder for folder in Path(self.place(name)).parents if folder.is_relative_to(self.apart)]
             empty = [top / folder for top in self._tops_of(name) for folder in ours]
@@ -374,14 +383,14 @@ class Cgroups:
 
 
 def _hand_down(folder: Path, controller: str, *, is_top: bool) -> None:
-    """Give the cgroups below a v2 one a controller. Raises OSError."""
+    """Enable a controller for the children of a v2 cgroup. Raises OSError."""
     try:
         (folder / "cgroup.subtree_control").write_text(f"+{controller}")
     except OSError as error:
         if error.errno != errno.EBUSY or not is_top:
             raise
-        # What we see as the top is a container that we are in, and nothing is handed down from a cgroup with processes
-        # of its own. So they move, as in images that run Docker inside Docker.
+        # Our root cgroup is that of a container that we run in, and a cgroup with processes cannot enable controllers.
+        # Move the processes to a leaf, as Docker-in-Docker images do.
         aside = folder / "init"
         aside.mkdir(exist_ok=True)
         for pid in (folder / "cgroup.procs").read_text().split():
@@ -391,7 +400,7 @@ def _hand_down(folder: Path, controller: str, *, is_top: bool) -> None:
 
 
 def _filter_devices(parent: Path) -> None:
-    """Allow what is below a v2 cgroup no more than a container may use, whoever is below it already."""
+    """Restrict a v2 cgroup and all its descendants, including existing ones, to the default devices."""
     try:
         device_filter.attach(parent, device_filter.DEFAULT_RULES)
     except OSError as error:
@@ -403,7 +412,7 @@ def _filter_devices(parent: Path) -> None:
 
 @contextmanager
 def _removed_is_not_found() -> Iterator[None]:
-    """A file opened a moment before its cgroup was removed answers ENODEV: to callers that is the same."""
+    """A file that was opened just before its cgroup was removed fails with ENODEV; raise FileNotFoundError instead."""
     try:
         yield
     except OSError as error:

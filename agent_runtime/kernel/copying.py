@@ -1,6 +1,6 @@
-"""Copy a directory of a rootfs to another place: owners, modes, times and extended attributes included.
+"""Copy a directory out of a rootfs, including owners, modes, times and extended attributes.
 
-Every path is opened below a descriptor, following no link but inside the rootfs.
+Every path is opened relative to a descriptor, and symlinks are only followed within the rootfs.
 """
 
 import errno
@@ -16,9 +16,9 @@ _IN_ROOT = n.RESOLVE_IN_ROOT | n.RESOLVE_NO_MAGICLINKS
 
 
 def copy_place(rootfs: int, path: str, tree: int, *, keep_own: bool = False) -> bool:
-    """Fill the directory `tree` with what the directory `path` of a rootfs holds, and make it look like that one.
+    """Copy the content and attributes of the directory `path` of a rootfs into the directory `tree`.
 
-    `keep_own`: the directory itself stays as it is. Returns whether the rootfs has such a place. Raises OSError.
+    `keep_own`: leave the attributes of `tree` itself unchanged. Returns whether `path` exists. Raises OSError.
     """
     flags = os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC
     try:

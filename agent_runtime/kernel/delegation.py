@@ -1,7 +1,8 @@
-"""Where containers' cgroups go: below one that systemd hands over, where systemd runs the node.
+"""cgroup delegation: where systemd runs the node, put containers' cgroups below one that it delegates.
 
-systemd wants one writer for each cgroup, and nobody but itself below the root (its CGROUP_DELEGATION.md). The unit
-`pyswarm-cgroup.service` has it hand one over that outlives the daemons, as containers do, and writes down which.
+systemd requires a single writer per cgroup, and only itself directly below the root (see its CGROUP_DELEGATION.md). The
+unit `pyswarm-cgroup.service` obtains a delegated cgroup that outlives the daemons, as containers do, and writes its
+path to a file.
 """
 
 from dataclasses import dataclass
@@ -13,15 +14,16 @@ from pyswarm.proto.codec.node_settings.read import USUAL
 
 @dataclass(frozen=True)
 class Place:
-    """`parent` holds the containers' cgroups. `given` is the part of it that another manager has made: nothing up to
-    there is ours to write to."""
+    """`parent` holds the containers' cgroups. `given` is the prefix of it that another manager created; we must not
+    write to anything above that.
+    """
 
     parent: str
     given: str = ""
 
 
 def place_of_containers(configured: str, layout: Layout, told: Path) -> Place:
-    """Return where this node's containers are. `told` is what the unit has written down, if it runs."""
+    """Return the parent cgroup of this node's containers. `delegation_file` is written by the unit, if it runs."""
     given = _handed_over(told.read_text()) if told.exists() else ""
     if layout.unified and not (layout.unified / given).is_dir():
         given = ""
@@ -31,8 +33,9 @@ def place_of_containers(configured: str, layout: Layout, told: Path) -> Place:
 
 
 def choose_place(configured: str, given: str, *, is_occupied: bool) -> Place:
-    """Decide (pure). All containers have one parent: those from before the unit was there keep theirs until they have
-    gone, and the next ones with them. An administrator who names a cgroup gets it."""
+    """Choose the parent (pure). All containers share one: while containers from before the unit exist, new ones join
+    their parent. An explicitly configured parent is always used.
+    """
     if not given or is_occupied or configured != USUAL.cgroup_parent:
         return Place(configured)
     return Place(f"{given}/{configured}", given)

@@ -1,7 +1,7 @@
-"""Device rules in cgroup v2: an eBPF program that the kernel asks about every use of a device.
+"""Device rules for cgroup v2: an eBPF program that the kernel runs on every device access.
 
-Assembled by hand, a few instructions a rule. The last rule that matches decides, as in a v1 `devices` hierarchy; what
-no rule matches is denied.
+It is assembled by hand, with a few instructions per rule. The last matching rule decides, as in a v1 `devices`
+hierarchy; an access that matches no rule is denied.
 """
 
 import ctypes
@@ -40,7 +40,7 @@ class Rule:
 
 
 def allowance(text: str) -> Rule:
-    """Return an allowance as a v1 hierarchy has it, such as `c 136:* rwm`."""
+    """Parse an allow rule in v1 syntax, such as `c 136:* rwm`."""
     kind, numbers, access = text.split()
     major, minor = (None if part == "*" else int(part) for part in numbers.split(":"))
     return Rule(True, kind, major, minor, access)
@@ -68,7 +68,7 @@ def assemble(rules: Sequence[Rule]) -> bytes:
 
 
 def _rule(rule: Rule) -> list[bytes]:
-    """Return instructions that answer if the rule matches, else fall through."""
+    """Return instructions that return the verdict if the rule matches, and otherwise fall through."""
     answer = _answer(allow=rule.allow)
     tests: list[tuple[int, int, int]] = []  # (jump, register, value): go on with the next rule
     if rule.type != "a":
@@ -80,7 +80,7 @@ def _rule(rule: Rule) -> list[bytes]:
     access = sum(_ACCESSES[letter] for letter in set(rule.access))
     by_access: list[bytes] = []
     if access != 7:
-        # An allowance must cover all that is asked for, a denial any of it.
+        # An allow rule must cover all of the requested access; a deny rule matches any part of it.
         mask, jump = (~access & 7, _JUMP_IF_OTHER) if rule.allow else (access, _JUMP_IF_ZERO)
         by_access = [
             _INSTRUCTION.pack(_MOVE_REGISTER, _ACCESS << 4 | _SCRATCH, 0, 0),
@@ -100,7 +100,7 @@ def _answer(*, allow: bool) -> list[bytes]:
 
 
 def attach(cgroup: Path, rules: Sequence[Rule]) -> None:
-    """Put the rules in force for a cgroup v2 directory, in place of those it has. Raises OSError."""
+    """Attach the rules to a cgroup v2 directory, replacing its current ones. Raises OSError."""
     program = _load(assemble(rules))
     folder = os.open(cgroup, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:

@@ -1,11 +1,11 @@
-"""Run a start program in a fresh clone: by the C executor where it was built, else in pure Python.
+"""Run a start program in a fresh clone: with the C executor if it was built, else in pure Python.
 
-Both do the same. The parent decodes the program and prepares every argument; the child only makes calls, because
-whatever it touches is copied memory and time. It never returns: it ends in execve or, after writing which operation
-failed with which errno to the report pipe, in exit_group. `_executor.c` needs a third of the time: its child shares
-our memory until execve, which Python cannot bear.
+Both behave the same. The parent decodes the program and prepares every argument. The child only makes system calls,
+because every page that it touches has to be copied. It never returns: it ends in execve or, after writing the failed
+operation and errno to the report pipe, in exit_group. `_executor.c` takes a third of the time, because its child shares
+our memory until execve, which is impossible in Python.
 
-Only for a process with a single thread of Python. Standard library only.
+Only for a process with a single Python thread. Standard library only.
 """
 
 import ctypes
@@ -42,7 +42,7 @@ else:
 
 _SIGCHLD = 17
 _OPENAT2 = n.SYS["openat2"]
-# PyDLL keeps the interpreter's lock: the clone must not come back to a lock that a vanished thread holds.
+# PyDLL holds the GIL: the clone must not return to a lock held by a thread that does not exist in it.
 _syscall = ctypes.PyDLL(None, use_errno=True).syscall
 _syscall.restype = ctypes.c_long
 _syscall.argtypes = [ctypes.c_long] * 7
@@ -95,8 +95,9 @@ def _decode(fields: tuple[Any, ...], base: int) -> _Call:
 
 @dataclass(frozen=True)
 class Child:
-    """A clone that waits at its gate: write one byte to `gate` to let it go, close it to make it end. `report` is a
-    socket: what it says can be looked at by several who want to know."""
+    """A clone that waits at its gate: write one byte to `gate` to release it, or close it to make it exit. `report` is
+    a socket, so that several readers can peek at it.
+    """
 
     pid: int
     gate: int
@@ -116,17 +117,18 @@ def clone(
 ) -> Child:
     """Clone a child that runs an encoded program once its gate is opened; `descriptors` fill the first slots.
 
-    `into_cgroup` is a descriptor of the cgroup v2 directory it is born in: joining one afterwards takes a lock that
-    makes the whole machine wait for all its CPUs, some 10 ms.
+    `into_cgroup` is a descriptor of the cgroup v2 directory to clone into. Joining a cgroup afterwards takes a global
+    lock that has to wait for all CPUs, about 10 ms.
 
-    `beside` is a pidfd or a pid namespace: the child is born in that pid namespace, which nobody can join later.
+    `beside` is a pidfd or a PID namespace: the child is cloned into that PID namespace, which it could not join later.
 
-    `last`: we clone nobody else, and may have no right to choose our own pid namespace for children again.
+    `last`: this is our last clone, and we may lack the permission to restore our own PID namespace for children.
 
-    `shares_memory` lets it run in ours until execve, where the executor can: not for one that waits, or outlives us.
+    `shares_memory` lets the child run in our memory until execve, if the executor supports that. Not for a child that
+    waits or outlives us.
 
-    `others_from`: descriptors from this number on are no business of a child that shares no memory and is not born
-    beside others: the C executor spares it their copies. 0: there are none.
+    `others_from`: the C executor does not copy descriptors from this number on to a child that neither shares memory
+    nor uses `beside`. 0: copy all.
 
     `report` yields EOF when the child has reached execve, or a `FAILURE` record. Raises OSError, and ValueError for a
     program of another version.
@@ -139,7 +141,7 @@ def clone(
     try:
         _pid_namespace_of_children(beside)
         try:
-            # Our memory must be out of reach of those it is born among.
+            # The processes of that namespace must not be able to reach our memory.
             return _clone(program, descriptors, into_cgroup, shares_memory=False, native=native)
         finally:
             if not last:
@@ -149,9 +151,10 @@ def clone(
 
 
 def keep_from_children() -> None:
-    """Let children that get a copy of our memory have only what the C executor needs of it: half of what such a child
-    costs is copying page tables and taking them apart. For good: call it when everything is loaded, in a process that
-    clones with `native` alone. Raises OSError."""
+    """Mark all memory that the C executor's child does not need as MADV_DONTFORK. Copying and freeing page tables is
+    half of the cost of such a child. This is permanent: call it when everything is loaded, in a process that only
+    clones with `native`. Raises OSError.
+    """
     _executor.keep_from_children()
 
 
@@ -207,7 +210,7 @@ def _clone_in_python(
     clone_errno = ctypes.get_errno()
     if pid == 0:
         _syscall(n.SYS["close"], gate_write, 0, 0, 0, 0, 0)
-        # The gate opens when the parent has written down who we are. EOF: the parent died, nobody knows of us.
+        # The gate opens once the parent has recorded our PID. EOF: the parent died, and no record of us exists.
         if _syscall(n.SYS["read"], gate_read, one_address, 1, 0, 0, 0) != 1:
             _syscall(n.SYS["exit_group"], 125, 0, 0, 0, 0, 0)
         index, errno = _run(program.calls, slots)

@@ -1,7 +1,7 @@
-"""How processes of this machine ended, as the kernel's process connector tells whoever listens (cn_proc).
+"""Process exit events from the kernel's process connector (cn_proc).
 
-Before Linux 6.15 nothing else tells how somebody else's child ended. It speaks of the machine's own processes, and
-in its own network namespace only: on a host made of namespaces nothing is heard.
+Before Linux 6.15, this is the only source for the exit status of another process's child. It works only in the initial
+namespaces, so a host that is simulated with namespaces gets no events.
 """
 
 import array
@@ -19,14 +19,13 @@ _EXIT: Final = 0x80000000
 _NETLINK_HEADER: Final = struct.Struct("=IHHII")
 _CONNECTOR_HEADER: Final = struct.Struct("=IIIIHH")
 _EVENT: Final = struct.Struct("=IIQIII")
-"""What happened, on which processor, when; the thread, its process, and the status that wait(2) tells."""
+"""Event type, CPU, timestamp; the thread, its process, and the wait(2) status."""
 
 _EVENT_AT: Final = _NETLINK_HEADER.size + _CONNECTOR_HEADER.size
 _DONE: Final = 3
 _SO_ATTACH_FILTER: Final = 26
 _BUFFER_BYTES: Final = 1024 * 1024
-# Load the word that says what happened; let exits pass whole, and nothing else. A filter loads words as networks write
-# them.
+# Load the event type, accept exit events and drop all others. Socket filters load words in network byte order.
 _ONLY_EXITS: Final = ((0x20, 0, 0, _EVENT_AT), (0x15, 0, 1, socket.htonl(_EXIT)), (0x06, 0, 0, 0xFFFF), (0x06, 0, 0, 0))
 
 
@@ -63,7 +62,7 @@ class ExitEvents:
             except OSError as error:
                 if error.errno != errno.ENOBUFS:
                     raise
-                continue  # more have ended at once than there was room for
+                continue  # the socket buffer overflowed, and some events are lost
             _, _, _, thread, process, status = _EVENT.unpack_from(message, _EVENT_AT)
             if thread == process:
                 yield process, status

@@ -1,4 +1,4 @@
-"""Where the init of containers that ask for one lies: `_init.c`, compiled where the build found a compiler."""
+"""The path of the container init (`init: true`), which is built from `_init.c` if a compiler was available."""
 
 from pathlib import Path
 

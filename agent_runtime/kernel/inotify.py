@@ -1,6 +1,6 @@
-"""Hear of changes of files by inotify: one descriptor for any number of them, readable when something has changed.
+"""inotify: one descriptor that becomes readable when any of the watched files changes.
 
-Says which file it was, not what has changed: whoever hears it looks. Standard library only.
+Reports which file changed, not how; the caller reads it. Standard library only.
 """
 
 import os
@@ -16,7 +16,7 @@ _EVENT = struct.Struct("=iIII")
 _READ_BYTES = 65536
 
 OVERFLOWED = -1
-"""Stands for a watch when more has happened than the kernel keeps: any file may have changed."""
+"""Returned instead of a watch when the kernel's queue overflowed: any file may have changed."""
 
 
 class Inotify:
@@ -45,7 +45,7 @@ class Inotify:
 
 
 def parse(events: bytes) -> Iterator[int]:
-    """Yield the watch of each change in what inotify has told. Pure."""
+    """Yield the watch of each change in a buffer of inotify events. Pure."""
     at = 0
     while at < len(events):
         watch, mask, _, name_bytes = _EVENT.unpack_from(events, at)

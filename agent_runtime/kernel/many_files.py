@@ -1,8 +1,7 @@
-"""Read many small files as if they were one: in C where that was built, else in Python.
+"""Read many small files in one batch: in C if that was built, else in Python.
 
-What a thousand containers have used stands in ten thousand files of the kernel's. To read one takes it some
-microseconds; for each of them to give up the interpreter's lock and get in line for it again takes more. Standard
-library only.
+The usage of a thousand containers is spread over ten thousand kernel files. Reading one takes a few microseconds, less
+than releasing and reacquiring the GIL for it. Standard library only.
 """
 
 import errno
@@ -19,7 +18,7 @@ else:
     HAS_NATIVE = True
 
 _MISSING = (errno.ENOENT, errno.ENODEV, errno.EOPNOTSUPP, errno.ESRCH)
-"""It is not there, or has gone a moment ago with its cgroup or process, or this kernel does not keep it."""
+"""The file does not exist, has just disappeared with its cgroup or process, or is not supported by this kernel."""
 
 
 def read_files(paths: Sequence[str], *, native: bool = HAS_NATIVE) -> list[bytes | None]:

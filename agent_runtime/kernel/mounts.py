@@ -1,7 +1,7 @@
-"""Mounts that are nowhere yet: overlays and bind sources as descriptors, to be attached inside a container.
+"""Detached mounts: overlays and bind sources as descriptors, to be attached inside a container.
 
-The daemon makes them with the new mount API and hands them to the spawner, so that nothing of a container is ever
-mounted in the machine's own mount namespace, and nothing is left there when it dies.
+The daemon creates them with the new mount API and passes them to the spawner. Nothing of a container is ever mounted in
+the host's mount namespace, so nothing is left there when it dies.
 """
 
 import errno
@@ -16,7 +16,9 @@ from pyswarm.agent_runtime.kernel.process import kernel_version
 from pyswarm.agent_runtime.kernel.syscalls import mount, openat2, syscall, unmount
 
 _WHOLE_UPPER = ((b"redirect_dir", "off"), (b"metacopy", "off"), (b"index", "off"))
-"""Where a kernel has these on, a renamed directory or a `chmod` leaves an upper without contents: no layer to be."""
+"""With these on, a renamed directory or a `chmod` leaves entries without content in the upper directory, which then
+cannot be used as a layer.
+"""
 
 
 def overlay(
@@ -24,15 +26,15 @@ def overlay(
 ) -> int:
     """Return a detached overlay mount; `lower` is lowest first.
 
-    The kernel writes out the whole file system below `upper` when a usual overlay goes away, whoever has written to it:
-    the end of a container would wait for the disk. So it is volatile unless it `lasts`: neither its end nor a sync of
-    its own writes anything out. Such an `upper` may be mounted again as long as the machine has not gone down since, or
-    nothing in it matters.
+    When a normal overlay is unmounted, the kernel syncs the whole file system that holds `upper`, including other
+    writers' data, so a container's exit would wait for the disk. Unless it `lasts`, the overlay is therefore volatile:
+    neither unmounting nor syncing it flushes anything. Such an `upper` may be mounted again if the host has not gone
+    down since, or if its content does not matter.
 
-    Kernels before 6.5 cannot take many layers through fsconfig: there it is mounted at the directory `at` for a
-    moment and picked up from there. Raises OSError.
+    Kernels before 6.5 cannot take many layers through fsconfig. There the overlay is briefly mounted at the directory
+    `at` and cloned from it. Raises OSError.
     """
-    if kernel_version() >= (6, 5):  # not merely tried: an older one writes to its log that it does not know how
+    if kernel_version() >= (6, 5):  # checked rather than tried, because an older kernel would log an error
         try:
             return _overlay_detached(lower, upper, work, lasts=lasts)
         except OSError as error:
@@ -104,7 +106,7 @@ def _overlay_picked_up(
         tree = clone_tree(at, recursive=False)
     finally:
         unmount(at)
-    # Where the machine's own mounts are shared, as under systemd, it is as well: no such mount can become a root.
+    # If the host's mounts are shared, as under systemd, so is the clone, and a shared mount cannot become a root.
     change(tree, propagation=n.MS_PRIVATE)
     return tree
 
@@ -130,8 +132,9 @@ def clone_beneath(folder: str, path: str, *, recursive: bool = True) -> int:
 
 
 def set_attributes(tree: int, attributes: int, *, propagation: int = n.MS_PRIVATE) -> None:
-    """Add mount attributes (`MOUNT_ATTR_*`) to a detached tree and all mounts in it, and cut it off from its source:
-    what is mounted in one must not appear in the other. MS_SLAVE lets it hear of its source's mounts."""
+    """Add mount attributes (`MOUNT_ATTR_*`) to a detached tree and all its submounts, and stop mount propagation
+    between it and its source. With MS_SLAVE it still receives the source's mounts.
+    """
     block = struct.pack("=4Q", attributes, 0, propagation, 0)
     syscall("mount_setattr", tree, b"", n.AT_EMPTY_PATH | n.AT_RECURSIVE, block, len(block))
 
@@ -153,8 +156,9 @@ def mounts_below(folder: Path) -> list[Path]:
 
 
 def kernel_mounts_outside(folder: Path) -> list[str]:
-    """Return where /proc and /sys, or what shows the same, are mounted elsewhere than under `folder`, newest first: a
-    place as often as there is one on the other."""
+    """Return the mount points of procfs and sysfs outside `folder`, newest first. Stacked mounts repeat their mount
+    point.
+    """
     prefix = f"{os.path.realpath(folder)}/"
     points = [point for point, kind in _mounted() if kind in ("proc", "sysfs") and not point.startswith(prefix)]
     return points[::-1]

@@ -1,4 +1,4 @@
-"""What this very process is allowed, as the kernel tells it."""
+"""The current process's capabilities and user namespace, read from /proc/self."""
 
 from pathlib import Path
 
@@ -14,5 +14,5 @@ def own_capabilities(which: str) -> frozenset[str]:
 
 
 def in_user_namespace() -> bool:
-    """Whether we are in a user namespace that is not the machine's: whatever our capabilities, they end with it."""
+    """Whether we are in a user namespace other than the host's, so that our capabilities apply only inside it."""
     return Path("/proc/self/uid_map").read_text().split() != _EVERY_ID

@@ -1,6 +1,6 @@
-"""Facts about processes: who is it really, is it alive, how did it end.
+"""Process identity, pidfds and exit statuses.
 
-A pid alone names nobody, since pids are reused: a process is its pid and its start time. Standard library only.
+PIDs are reused, so a process is identified by its PID and its start time. Standard library only.
 """
 
 import array
@@ -17,7 +17,7 @@ _PIDFD_INFO_EXIT = 1 << 3
 # mask, cgroup id, eleven ids of the process and its credentials, exit status
 _INFO = struct.Struct("=QQ11Ii")
 _NO_PROCESS = (errno.ESRCH, errno.ENOENT, errno.EINVAL)
-"""What a pid is answered with that nobody has, or by now only a thread of another process; that was EINVAL once."""
+"""Errors for a PID that is unused, or now belongs to a thread of another process (EINVAL on older kernels)."""
 
 
 @dataclass(frozen=True)
@@ -60,7 +60,7 @@ def pid_of(pidfd: int) -> int:
 
 
 def can_tell_exit_status() -> bool:
-    """Return whether this kernel tells a reaped process's exit status to whoever holds its pidfd (6.15 and later)."""
+    """Return whether this kernel reports a reaped process's exit status through its pidfd (6.15 and later)."""
     return kernel_version() >= (6, 15)
 
 

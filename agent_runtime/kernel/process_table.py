@@ -1,6 +1,6 @@
-"""What `ps` shows of a few processes, read from /proc. A process that ends meanwhile is left out.
+"""Process information as `ps` shows it, read from /proc. A process that exits meanwhile is left out.
 
-Standard library only; `cgroups` says which processes a container has.
+Standard library only; `cgroups/manager.py` lists a container's processes.
 """
 
 import os
@@ -11,7 +11,7 @@ from pathlib import Path
 
 _TICKS = os.sysconf("SC_CLK_TCK")
 LONGEST_COMMAND_BYTES = 4096
-"""What is shown of a command: a few thousand processes may have megabytes of arguments each, and share them."""
+"""Command lines are truncated: thousands of processes may share megabytes of arguments."""
 _PAGE_BYTES = os.sysconf("SC_PAGE_SIZE")
 _PTY_MAJORS = range(136, 144)
 _CONSOLE_MAJOR = 4
@@ -42,14 +42,14 @@ class ProcessFacts:
 
 
 def read_processes(pids: Iterable[int]) -> list[ProcessFacts]:
-    """Return facts about these processes, by pid."""
+    """Return information on these processes, ordered by PID."""
     booted_at = _booted_at(Path("/proc/stat").read_text())
     found = (_read(pid, booted_at) for pid in sorted(pids))
     return [process for process in found if process is not None]
 
 
 def user_name(uid: int) -> str:
-    """Return what the machine calls a user: its number if it knows none."""
+    """Return a user's name on the host, or the UID if it has none."""
     try:
         return pwd.getpwuid(uid).pw_name
     except KeyError:
@@ -71,7 +71,9 @@ def _read(pid: int, booted_at: float) -> ProcessFacts | None:
 
 
 def parse_process(pid: int, uid: int, stat: str, words: bytes, booted_at: float, *, gid: int = 0) -> ProcessFacts:
-    """Return what a process's `stat` and `cmdline` say (proc(5)); one without arguments is named in brackets."""
+    """Parse a process's `stat` and `cmdline` (proc(5)). A process without arguments is shown by its name in
+    brackets.
+    """
     name, _, rest = stat.partition("(")[2].rpartition(")")
     fields = rest.split()
     group, session, in_front, priority, nice, threads = (int(fields[at]) for at in (2, 3, 5, 15, 16, 17))

@@ -1,18 +1,18 @@
-"""A start program: the system calls that turn a fresh clone into a container, as plain data.
+"""Start programs: the system calls that turn a fresh clone into a container, as plain data.
 
-Pure. `bundle/compile.py` writes one, the spawner's executor runs it in the child; nobody else needs to know what a
-container is. The encoding is made for an interpreter without memory management (ctypes now, C later): fixed-size
-operations, one block of data, and a table of the places in that block which hold pointers into it.
+Pure. `bundle/compile.py` writes a program and the spawner's executor runs it in the child, so the executor need not
+know what a container is. The encoding suits an interpreter without memory management (ctypes or C): fixed-size
+operations, one block of data, and a relocation table for the pointers inside that block.
 
     header   u32 magic, version, operation count, pointer count, data length, slot count, clone flags
     op       i32 nr, u16 save slot, u16 skip when it succeeds, 6 x u8 kind, u16 least: a smaller result is a failure,
              EPIPE; 6 x i64 argument, 3 x (u16 errno, u16 skip): an errno that is expected, and how many operations
              to skip then
-    pointer  u32 where in the data, u32 to where in the data
+    pointer  u32 offset of the pointer in the data, u32 offset that it points to
 
-Descriptors live in slots: those handed over by the daemon from 0 on, those that operations save from
-`FIRST_SAVED_SLOT` on. The two before are the gate, for a child that waits there once more, and the pipe on which it
-reports its failure.
+Descriptors are stored in slots: those passed by the daemon from 0 on, those that operations save from
+`FIRST_SAVED_SLOT` on. The two slots before that hold the gate, for a child that waits there a second time, and the pipe
+on which the child reports a failure.
 """
 
 import os
@@ -36,10 +36,11 @@ POINTER = struct.Struct("=II")
 FAILURE = struct.Struct("=II")
 """What a child that fails reports: index of the operation, errno."""
 OPENING_TRIES = 1000
-"""openat2 gives up with EAGAIN at a `..` below a root of ours whenever anybody on the machine has mounted or renamed
-anything meanwhile: it has to be tried again."""
+"""When resolving `..` below a restricted root, openat2 fails with EAGAIN if any process on the host mounts or renames
+anything meanwhile, so it has to be retried.
+"""
 READY = b"R"
-"""What a child says when it has come as far as it may before it is let go on."""
+"""The byte that a child writes when it is set up and waits to be released."""
 
 
 class Kind(IntEnum):
@@ -68,14 +69,15 @@ REPORT_SLOT = Slot(FIRST_SAVED_SLOT - 1)
 """Holds the pipe on which a failure is reported; a program may move it."""
 
 GATE_SLOT = Slot(FIRST_SAVED_SLOT - 2)
-"""Holds the pipe through which whoever cloned a child lets it go on; its end means that nobody will."""
+"""Holds the pipe through which the parent releases the child; EOF means that it never will."""
 
 Argument = int | Data | Slot
 
 
 class Operation(NamedTuple):
-    """One system call, encoded. `label` tells people what it was for when it fails, `field` which part of the
-    config.json asked for it."""
+    """One encoded system call. For error messages, `label` describes its purpose and `field` names the part of the
+    config.json that it comes from.
+    """
 
     call: str
     label: str

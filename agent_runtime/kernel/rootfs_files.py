@@ -18,13 +18,13 @@ from pyswarm.agent_runtime.kernel.syscalls import openat2
 _RESOLVE = n.RESOLVE_IN_ROOT | n.RESOLVE_NO_MAGICLINKS
 LARGEST_READ_BYTES = 4 * 1024 * 1024
 _MOST_LINKS = 40
-"""The kernel follows as many."""
+"""The kernel's limit."""
 
 
 def read_file(root: int, path: str) -> str:
     """Return a small text file's content, "" if it is missing or no regular file. Raises OSError when too large."""
     try:
-        # Not opened yet: a FIFO in the image must not make us wait, nor a device there reach one of this machine's.
+        # O_PATH only: opening a FIFO in the image could block, and opening a device node would reach a host device.
         descriptor = openat2(root, path, os.O_PATH | os.O_CLOEXEC, resolve=_RESOLVE)
     except OSError as error:
         if error.errno in (errno.ENOENT, errno.ENOTDIR, errno.ELOOP):
@@ -43,7 +43,7 @@ def read_file(root: int, path: str) -> str:
 
 
 def follow_links(root: int, path: str) -> str:
-    """Return where a path of the rootfs leads to, also by way of a link to what is not there (yet)."""
+    """Resolve the symlinks in a path of the rootfs, including dangling ones."""
     done: list[str] = []
     links, left = 0, path.split("/")[::-1]
     while left and links <= _MOST_LINKS:
@@ -62,11 +62,11 @@ def follow_links(root: int, path: str) -> str:
 
 
 def _read_link(root: int, path: str) -> str:
-    """Return what a symbolic link says, "" for anything else."""
+    """Return a symlink's target, or "" for anything else."""
     try:
         descriptor = openat2(root, path, os.O_PATH | os.O_NOFOLLOW, resolve=_RESOLVE)
     except OSError:
-        return ""  # whoever uses the path is told what is wrong with it
+        return ""  # the error is reported when the path is used
     try:
         return os.readlink("", dir_fd=descriptor) if stat.S_ISLNK(os.fstat(descriptor).st_mode) else ""
     finally:
@@ -109,7 +109,7 @@ def _make_files(calls: Calls, parent: int, contents: Mapping[str, str]) -> None:
 
 @dataclass(frozen=True)
 class Folder:
-    """What is to be known of an image's directory to make the same one in the layer above, and what is in it."""
+    """The metadata of an image's directory that is needed to recreate it in the upper layer, and its entries."""
 
     mode: int
     uid: int
@@ -118,7 +118,7 @@ class Folder:
 
 
 def plain_folder(root: int, name: str) -> Folder | None:
-    """Return how a directory right below the root is; None if it is none, or has more about it than `Folder` tells."""
+    """Describe a directory directly below the root; None if it is no directory or has extended attributes."""
     try:
         descriptor = os.open(name, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC, dir_fd=root)
     except OSError as error:
@@ -137,9 +137,10 @@ def plain_folder(root: int, name: str) -> Folder | None:
 def write_above(
     upper: str, name: str, folder: Folder, contents: Mapping[str, str], links: Mapping[str, str] = {}
 ) -> bool:
-    """Write files of an image's directory `name` to the upper layer of an overlay that is not mounted yet: a third of
-    the work that it is through the overlay. `links` are made where the image has nothing. Return whether that was done,
-    which it is not if the directory is there."""
+    """Write files of an image's directory `name` directly to the upper layer of an overlay that is not mounted yet, at
+    a third of the cost of writing through the overlay. `links` are created unless the image has those names. Returns
+    False, and writes nothing, if the upper layer already has the directory.
+    """
     calls, path = Calls(), os.fsencode(f"{upper}/{name}")
     calls.call("mkdirat", n.AT_FDCWD, path, 0o700)
     parent = calls.call("openat", n.AT_FDCWD, path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)

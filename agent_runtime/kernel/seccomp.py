@@ -1,7 +1,7 @@
-"""Compile a seccomp profile to BPF once, and keep the result.
+"""Compile the default seccomp profile to BPF, and cache the result.
 
-To ask libseccomp for the numbers of calls takes some milliseconds, loading the bytes needs none of that: they are
-cached in memory and on disk under a digest of the profile, so that a container pays only for the kernel's part.
+Resolving system call numbers with libseccomp takes some milliseconds. Compiled filters are therefore cached in memory
+and on disk under a digest of the profile, so that a container pays only for loading one into the kernel.
 """
 
 import hashlib
@@ -26,7 +26,7 @@ _JUMP_EQUAL, _JUMP_GREATER = 0x15, 0x25
 _RETURN = 0x06
 _AUDIT_ARCHITECTURE = {"x86_64": X86_64, "aarch64": 0xC00000B7}
 _OF_32_BITS = {"x86_64": (pyseccomp.Arch.X86, 0x40000003), "aarch64": (pyseccomp.Arch.ARM, 0x40000028)}
-"""Whose programs the machine runs as well, as the library and the kernel call it."""
+"""The 32-bit architecture that the host also runs, as libseccomp and the kernel identify it."""
 _X32_BIT = 0x3FFFFFFF
 _DIRECT_ON_X86 = {
     "recvmmsg": 337, "sendmmsg": 345, "socket": 359, "socketpair": 360, "bind": 361, "connect": 362, "listen": 363,
@@ -37,16 +37,16 @@ _DIRECT_ON_X86 = {
 """Calls that the library takes for parts of `socketcall` and `ipc` there (asm/unistd_32.h)."""
 _NEWEST_CHECKED = 1024
 _EDITION = 3
-"""Of what is made of a profile: a filter on disk that was made otherwise is not taken."""
+"""Part of the cache key, so that filters compiled by another version of this code are not used."""
 
 
 class SeccompFilters:
-    """Compiled filters by capability set; `directory` keeps them across restarts."""
+    """Compiled filters by capability set; `directory` caches them across restarts."""
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
         self._compiled: dict[frozenset[str], bytes] = {}
-        # Containers are prepared in threads, and the library is not made for several.
+        # Containers are prepared in threads, and libseccomp is not thread-safe.
         self._compiling = threading.Lock()
 
     def filter_for(self, capabilities: frozenset[str]) -> bytes:
@@ -85,7 +85,7 @@ def compile_profile(wanted: Profile) -> bytes:
 
 
 def _answers(wanted: Profile, architecture: int) -> dict[int, Code]:
-    """Return what to answer to each call of an architecture that the profile names."""
+    """Return the action for each system call of an architecture that the profile names."""
     known = dict.fromkeys(_numbers(wanted.allow, architecture), answer(ALLOW))
     known |= dict.fromkeys(_numbers(wanted.not_implemented, architecture), answer(error(ENOSYS)))
     for (call, argument), rules in groupby(wanted.rules, lambda rule: (rule.call, rule.argument)):

@@ -1,7 +1,7 @@
-"""Compile the `linux.seccomp` object of a config.json to BPF, and keep the result under a digest of it.
+"""Compile the `linux.seccomp` object of a config.json to BPF, and cache the result under its digest.
 
-As runc does, names the library does not know are passed over, and calls newer than it knows answer ENOSYS where the
-default is an error, so that C libraries fall back instead of failing.
+As in runc, names that libseccomp does not know are skipped. If the default action is an error, system calls newer than
+libseccomp knows return ENOSYS, so that C libraries fall back instead of failing.
 """
 
 import hashlib
@@ -70,7 +70,7 @@ def compile_config(seccomp: Any) -> bytes:
 
 
 def wants_listener(seccomp: Any) -> bool:
-    """Return whether some call is to be answered by a program outside."""
+    """Return whether any rule uses SCMP_ACT_NOTIFY, which needs a seccomp agent."""
     return any(rule.action == "SCMP_ACT_NOTIFY" for rule in seccomp.syscalls)
 
 
@@ -101,7 +101,7 @@ def _add(compiled: "pyseccomp.SyscallFilter", action: int, name: str, arguments:
         number = pyseccomp.resolve_syscall(pyseccomp.Arch.NATIVE, name)
     except ValueError:
         return
-    if number == -1:  # the library's word for a name it does not know; other negative ones are of other architectures
+    if number == -1:  # an unknown name; other negative numbers are calls of other architectures
         return
     conditions = [
         pyseccomp.Arg(each.index, _OPERATORS[each.op], each.value, each.value_two)

@@ -1,8 +1,8 @@
-"""Which system calls a container may make: the default filter, as data. Pure.
+"""The default seccomp profile, as data: which system calls a container may make. Pure.
 
-Deny by default (EPERM). At most what Docker's default profile allows, also for 32-bit programs; stricter in that x32's
-calls are closed, which hardly any image needs, and that calls newer than the library knows answer ENOSYS, so that C
-libraries fall back instead of failing.
+Denies by default (EPERM). It allows at most what Docker's default profile does, also for 32-bit programs. It differs in
+denying x32 calls, which hardly any image needs, and in returning ENOSYS for calls newer than libseccomp knows, so that
+C libraries fall back instead of failing.
 """
 
 from dataclasses import dataclass
@@ -42,7 +42,7 @@ unlinkat utime utimensat utimes vfork vmsplice wait4 waitid write writev
 cachestat fchmodat2 futex_requeue futex_wait futex_wake getxattrat listmount listxattrat map_shadow_stack mseal
 removexattrat setxattrat statmount uretprobe
 """)
-"""Open to every container, with any arguments."""
+"""Allowed for every container, with any arguments."""
 
 OF_32_BITS = _words("""
 _llseek _newselect chown32 clock_adjtime64 clock_getres_time64 clock_gettime64 clock_nanosleep_time64 fadvise64_64
@@ -53,7 +53,7 @@ sched_rr_get_interval_time64 semtimedop_time64 send sendfile64 setfsgid32 setfsu
 setresgid32 setresuid32 setreuid32 setuid32 sigprocmask sigreturn stat64 statfs64 timer_gettime64 timer_settime64
 timerfd_gettime64 timerfd_settime64 truncate64 ugetrlimit utimensat_time64 waitpid
 """)
-"""The same for what only a 32-bit program has names for."""
+"""Likewise, for the calls that only 32-bit programs have."""
 
 NATIVE = {
     "x86_64": ["arch_prctl", "modify_ldt"],
@@ -82,14 +82,15 @@ WITH_CAPABILITY: dict[str, list[str]] = {
     "CAP_BPF": ["bpf"],
     "CAP_PERFMON": ["perf_event_open"],
 }
-"""Opened by a capability that is not in the default set, or is and may be dropped."""
+"""Allowed only with a capability, which is either not in the default set or may be dropped from it."""
 
 SOCKET_FAMILIES = (*range(12), *range(13, 19), 21, 22, 24, *range(26, 34), 35, 36, 39, *range(41, 46))
 """Address families a socket may have: not DECnet, Ax.25's relatives, AF_ALG (38) and AF_VSOCK (40)."""
 
 SOCKET_CALLS = range(2, 21)
-"""What a 32-bit program may do with a socket by `socketcall`: all but make one (1). Which family that were is behind a
-pointer no filter can follow, and 64-bit programs can make this call, too. `socket` itself is there since Linux 4.3."""
+"""The `socketcall` operations allowed for 32-bit programs: all but creating a socket (1). Its family is behind a
+pointer that no filter can follow, and 64-bit programs can make this call too. `socket` itself exists since Linux 4.3.
+"""
 
 PERSONALITIES = (0x0, 0x8, 0x20000, 0x20008, 0xFFFFFFFF)
 

@@ -1,8 +1,8 @@
-"""Write a seccomp filter as a search by intervals. Pure.
+"""Generate a seccomp BPF filter as a binary search over intervals of system call numbers. Pure.
 
-The kernel walks through a filter once for every system call there is when a process takes it, and compiles it to
-machine code: its length is what a container's start pays for. Most calls are allowed, so that neighbouring numbers
-mostly share an answer: some fifty intervals, where libseccomp writes a comparison for each of 350 numbers.
+When a filter is installed, the kernel evaluates it once for every system call number and JIT-compiles it, so its length
+adds to every container start. Most calls are allowed, so adjacent numbers mostly share an action: about fifty
+intervals, where libseccomp writes a comparison for each of 350 numbers.
 """
 
 import struct
@@ -13,7 +13,7 @@ from itertools import groupby
 Instruction = tuple[int, int, int, int]
 """Code, how many instructions to skip if true, and if false, and an operand: `struct sock_filter`."""
 Code = tuple[Instruction, ...]
-"""Instructions that end in an answer whichever way they are gone through."""
+"""Instructions in which every path ends in a return."""
 
 _INSTRUCTION = struct.Struct("=HBBI")
 _LOAD_WORD, _AND = 0x20, 0x54
@@ -32,7 +32,7 @@ def answer(action: int) -> Code:
 
 
 def error(number: int) -> int:
-    """Return the action that answers with an errno."""
+    """Return the action that fails a call with an errno."""
     return 0x00050000 | number
 
 
@@ -52,8 +52,9 @@ def only_if(argument: int, accepted: Sequence[tuple[int, int]], otherwise: Code)
 
 @dataclass(frozen=True)
 class Table:
-    """The system calls of an architecture, which the kernel calls `machine`: what to answer to those in `known`, all
-    others up to the number `newest` being denied."""
+    """The system calls of the architecture `machine` (AUDIT_ARCH_*). `known` has their actions; all other numbers up to
+    `newest` are denied.
+    """
 
     machine: int
     known: Mapping[int, Code]
@@ -64,8 +65,9 @@ X86_64 = 0xC000003E
 
 
 def write_filter(tables: Sequence[Table], *, denied: Code, unknown: Code) -> bytes:
-    """Return a filter for calls by these tables, answering `unknown` to later ones than they have: a call by any other
-    table is fatal. The first is reached soonest."""
+    """Return a filter for these tables, with the action `unknown` for numbers beyond them. A call of any other
+    architecture is fatal. The first table is the fastest to reach.
+    """
     code: Code = ((_LOAD_WORD, 0, 0, _ARCHITECTURE),)
     for table in tables:
         answers = ((_LOAD_WORD, 0, 0, _NUMBER), *_search(_answers(table, denied, unknown)))
@@ -78,21 +80,21 @@ def _answers(table: Table, denied: Code, unknown: Code) -> list[tuple[int, Code]
     found.append((table.newest + 1, unknown))
     if table.machine == X86_64:
         found.append((_X32_BIT, answer(KILL)))  # a number with this bit is of x32's table
-    return [*found, (_ALL_BITS, denied)]  # -1, by which a tracer has a call passed over
+    return [*found, (_ALL_BITS, denied)]  # -1, which a tracer sets to skip a call
 
 
 def _merged(numbers: Iterable[int], decide: Callable[[int], Code]) -> list[tuple[int, Code]]:
-    """Return (first number, what to do) for each run of ascending numbers that have the same done."""
+    """Return (first number, code) for each run of ascending numbers with the same code."""
     return [(next(run), code) for code, run in groupby(numbers, decide)]
 
 
 def _search(choices: Sequence[tuple[int, Code]]) -> Code:
-    """Find the last of `choices` whose first number is not above the one that was loaded, and do what it says."""
-    written: list[Instruction] = []  # from the last on, since jumps lead forward alone
+    """Return code that runs the last of `choices` whose first number is not above the loaded one."""
+    written: list[Instruction] = []  # in reverse, since jumps can only go forward
     places: dict[Code, int] = {}
 
     def write(code: Code) -> int:
-        """Return how far from the end this begins: equal answers are written once, as long as they can be reached."""
+        """Return the code's distance from the end. Identical code is shared while it is within jump range."""
         if code not in places or len(written) - places[code] > _FARTHEST:
             written.extend(reversed(code))
             places[code] = len(written)

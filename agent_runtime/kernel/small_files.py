@@ -1,6 +1,6 @@
-"""Read and write small files with as few system calls as it takes: no buffers, no look at what they are.
+"""Read and write small files with a minimum of system calls: no buffering and no stat.
 
-Python's file objects make three calls more for each file, and a container's life has some thirty of them. Standard
+Python's file objects make three more calls per file, and a container's lifecycle touches about thirty files. Standard
 library only.
 """
 
@@ -28,7 +28,7 @@ def write_new(path: os.PathLike[str] | str, content: bytes, *, mode: int = 0o644
 
 
 def tell(path: os.PathLike[str] | str, *words: bytes) -> None:
-    """Write to a file of the kernel's, each word on its own. Raises OSError."""
+    """Write to an existing kernel file (cgroupfs, procfs), with one write per word. Raises OSError."""
     _write(path, words, 0, 0)
 
 

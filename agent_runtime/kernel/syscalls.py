@@ -83,6 +83,6 @@ def close_range_on_exec(first: int) -> None:
 
 
 def trim_heap() -> None:
-    """Have the C library give back what was freed. musl has no such call, and needs none."""
+    """Return freed heap memory to the kernel. musl has no such call, and needs none."""
     if (trim := getattr(_libc, "malloc_trim", None)) is not None:
         trim(ctypes.c_size_t(0))

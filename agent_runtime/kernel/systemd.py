@@ -1,8 +1,8 @@
-"""Ask systemd for scopes: cgroups that are ours below, which it neither cleans up nor limits by itself.
+"""A minimal D-Bus client for systemd, to create transient scopes with a delegated cgroup subtree.
 
-On a machine that systemd runs, the tree of cgroups is its own; others get a subtree delegated. The messages are
-jeepney's work. The connection is not: inside a user namespace we do not know by which number the bus knows us, so it is
-left to the bus to look.
+On a systemd host, systemd owns the cgroup tree and delegates subtrees, which it neither cleans up nor limits. jeepney
+encodes the messages, but the connection is our own: inside a user namespace we do not know the UID that the bus sees,
+so we authenticate without one.
 """
 
 import os
@@ -16,7 +16,7 @@ from typing import Any
 from pyswarm.proto.errors import FailedPrecondition, Unavailable
 
 RUNS = Path("/run/systemd/system")
-"""There while systemd is the machine's first process (sd_booted(3))."""
+"""Exists while systemd is the host's PID 1 (sd_booted(3))."""
 NO_LIMIT = 2**64 - 1
 _SYSTEM_BUS = "/run/dbus/system_bus_socket"
 _ANSWER_SECONDS = 25.0
@@ -36,7 +36,7 @@ class NoSuchUnit(Exception):
 
 
 class Refused(FailedPrecondition):
-    """systemd did not do what it was asked for."""
+    """systemd rejected or failed a request."""
 
     code = "systemd-refused"
     remedy = "See `journalctl -b` of systemd, or use cgroupfs."
@@ -47,7 +47,7 @@ class Manager:
 
     def __init__(self, *, of_user: bool = False) -> None:
         """Raises Unavailable when there is no bus."""
-        import jeepney  # only who asks systemd pays for it
+        import jeepney  # imported lazily: only systemd users pay for it
 
         self._jeepney = jeepney
         self._parser = jeepney.Parser()
@@ -63,7 +63,7 @@ class Manager:
             self._socket.close()
             raise Unavailable(
                 f"cannot speak to systemd over {path}: {error}",
-                remedy="Debian: apt-get install dbus" + ("-user-session, and log in anew." if of_user else "."),
+                remedy="Debian: apt-get install dbus" + ("-user-session, and log in again." if of_user else "."),
             ) from error
         self._call("Hello", to=("org.freedesktop.DBus", "/org/freedesktop/DBus", "org.freedesktop.DBus"))
 
@@ -113,7 +113,7 @@ class Manager:
         return str(path)
 
     def _introduce_ourselves(self) -> None:
-        # No name given: the bus takes the one the kernel tells it.
+        # No identity is given: the bus uses the socket's peer credentials.
         self._socket.sendall(b"\0AUTH EXTERNAL\r\nDATA\r\n")
         said = b""
         while b"OK " not in said or not said.endswith(b"\r\n"):
@@ -147,7 +147,7 @@ class Manager:
         raise Refused(f"systemd refused {said}")
 
     def _receive(self) -> Any:
-        """Take one message; returns it if it answers the last call, else keeps a signal's words."""
+        """Receive one message. Return it if it is the reply to the last call; store the body of a signal."""
         while (message := self._parser.get_next_message()) is None:
             data = self._socket.recv(1 << 16)
             if not data:

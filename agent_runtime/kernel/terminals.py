@@ -1,7 +1,7 @@
-"""Terminals of containers: each in its container's own devpts, so that it has a name in there.
+"""Open container terminals in the container's own devpts, so that they have a name there.
 
-The name that programs find for a terminal is that of a file below /dev/pts. On the machine's own devpts it would be one
-that containers do not have.
+Programs look up a terminal's name under /dev/pts. A terminal from the host's devpts would have a name that does not
+exist in the container.
 """
 
 import fcntl
@@ -18,8 +18,9 @@ _FLAGS = os.O_RDWR | os.O_NOCTTY | os.O_CLOEXEC
 
 
 def open_pair(devpts: int) -> tuple[int, int]:
-    """Return (our end, the container's) of a new terminal in a devpts, of which `devpts` is the root directory. Ours
-    does not block. Raises OSError."""
+    """Return (master, slave) of a new terminal in the devpts whose root is `devpts`. The master is non-blocking. Raises
+    OSError.
+    """
     master = os.open("ptmx", _FLAGS | os.O_NONBLOCK, dir_fd=devpts)
     try:
         fcntl.ioctl(master, n.TIOCSPTLCK, struct.pack("=i", 0))
@@ -30,8 +31,9 @@ def open_pair(devpts: int) -> tuple[int, int]:
 
 
 def devpts_of(root: int) -> int | None:
-    """Return the directory /dev/pts of a container whose root directory is `root`, if that is a devpts: whoever has the
-    right to mount in there may have put anything in its place (CVE-2025-52565)."""
+    """Open /dev/pts of the container whose root directory is `root`, if it really is a devpts. A process that may mount
+    in the container could have replaced it (CVE-2025-52565).
+    """
     resolve = n.RESOLVE_IN_ROOT | n.RESOLVE_NO_SYMLINKS | n.RESOLVE_NO_MAGICLINKS
     try:
         found = openat2(root, "/dev/pts", os.O_RDONLY | os.O_DIRECTORY, resolve=resolve)

@@ -1,9 +1,9 @@
-"""Tell the file system that the subdirectories of a directory have nothing to do with each other.
+"""Set ext4's "top directory" attribute (`chattr +T`), which spreads subdirectories over block groups.
 
-ext4 keeps the files of neighbouring directories close together, in one block group with some thousands of inodes. Where
-directories come and go all the time, that group is full of inodes that were just given back; without a journal ext4
-does not use those again for a minute to five, and looks at every one of them for each file that is made: after 2,000
-lives of containers the next ones took twice as long. Unrelated directories are spread over all groups instead.
+ext4 puts the files of sibling directories in one block group of a few thousand inodes. If directories are constantly
+created and removed, that group fills with recently freed inodes. Without a journal, ext4 does not reuse those for one
+to five minutes, and scans all of them for each new file: after 2,000 container lifecycles, the next ones took twice as
+long.
 """
 
 import errno

@@ -1,7 +1,7 @@
-"""Remove directory trees that nobody changes any more, in C where that was built, else in Python; and measure them.
+"""Remove directory trees that no longer change (in C if that was built, else in Python), and measure their size.
 
-A container leaves some fifteen files and directories behind. In Python each of them gives up the interpreter's lock,
-and waits for it again among all who start and end containers meanwhile.
+A container leaves about fifteen files and directories. In Python, removing each one releases the GIL and competes for
+it with the threads that start and stop other containers.
 """
 
 import errno
@@ -33,8 +33,9 @@ def remove_tree(folder: str, *, native: bool = HAS_NATIVE) -> None:
 
 
 def _remove_level(folder: str) -> None:
-    """Bring each directory up to the top before looking into it: a container may nest them by the million, and neither
-    a path nor our stack may grow with that."""
+    """Move each directory up to the top before emptying it. A container may nest millions of them, and neither paths
+    nor the stack may grow with the depth.
+    """
     top, numbers = tempfile.mkdtemp(dir=folder), count()
     waiting: list[str] = []
 
@@ -57,8 +58,9 @@ def _remove_level(folder: str) -> None:
 
 
 def tree_bytes(folder: str, *, but: Collection[str] = ()) -> int:
-    """Return how large the files of a tree are together, one with several names once. What vanishes meanwhile, or lies
-    deeper than a path can be long, is not counted, nor what is in the folders `but`. Raises OSError."""
+    """Return the total file size of a tree, counting hard links once. Files that vanish meanwhile, are beyond PATH_MAX
+    or are in the folders `exclude` are not counted. Raises OSError.
+    """
     total, waiting = 0, [folder]
     linked: set[int] = set()
     while waiting:

@@ -1,6 +1,6 @@
-"""What one container has used, in detail: by processor, by kind of memory, by interface and by device.
+"""Detailed resource usage of one container: by CPU, memory type, network interface and block device.
 
-The sums, which are read for many containers at a time, are `cgroup_usage`'s. A file that is missing tells nothing.
+The totals, which are read for many containers at a time, are in `usage.py`. Missing files are ignored.
 """
 
 import os
@@ -50,7 +50,7 @@ class Device(NamedTuple):
 
 
 class Details(NamedTuple):
-    """The members of `StatsDetails` in `runtime.proto`."""
+    """The fields of `StatsDetails` in `runtime.proto`."""
 
     machine_cpu_ns: int
     online_cpus: int
@@ -75,7 +75,7 @@ def read_details(cgroups: Cgroups, name: str, pid: int | None) -> Details:
 
 
 def parse_details(texts: Mapping[str, str]) -> Details:
-    """Return what files say, given by their names."""
+    """Parse the contents of the files, keyed by file name."""
     processors = [line.split() for line in texts.get(_MACHINE, "").splitlines() if line.startswith("cpu")]
     return Details(
         # From user to softirq, as Docker adds them up: its clients divide by that.

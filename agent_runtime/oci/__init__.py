@@ -1,5 +1,5 @@
-"""`pyswarm-oci`: the OCI command line, for containerd, Docker and podman. Needs no daemon: its state is files.
+"""`pyswarm-oci`: a runc-compatible OCI runtime CLI for containerd, Docker and podman. No daemon; its state is in files.
 
-Everything that knows what a config.json means is in `bundle`, everything that calls the kernel in `kernel`; here is
-the life of a container that belongs to whoever calls, from `create` to `delete`.
+`bundle` interprets config.json and `kernel` makes the system calls. This package implements the container lifecycle,
+from `create` to `delete`.
 """

@@ -1,6 +1,6 @@
-"""Remove what a creator has left that was killed before its container was created: an id, a cgroup, perhaps a process.
+"""Clean up after a `create` that was killed partway: its ID, its cgroup and perhaps a process.
 
-A creator holds a lock on its claim for as long as it lives (`state.py`): whose lock can be had is dead.
+A `create` process locks its claim for as long as it lives (`state.py`), so a claim that can be locked is abandoned.
 """
 
 import os
@@ -30,7 +30,7 @@ def clean(root: Root, container_id: str, warn: Callable[[str], None]) -> bool:
 
 
 def remove_cgroup(cgroup: ContainerCgroup) -> None:
-    """Kill whoever is in a container's cgroup and remove it. Raises OSError when they do not die."""
+    """Kill all processes in a container's cgroup and remove it. Raises OSError if they do not die."""
     for pid in cgroup.processes():
         with suppress(ProcessLookupError):
             os.kill(pid, signal.SIGKILL)

@@ -1,7 +1,7 @@
-"""The cgroup of one container of the command line: its place, its limits, who is in it.
+"""The cgroup of one `pyswarm-oci` container: its path, its limits and its processes.
 
-The path is the config.json's. An absolute one is taken from the top of every hierarchy; a relative one, and none,
-from a parent of our own, never from the cgroup we happen to run in.
+The path comes from config.json. An absolute path is relative to the root of every hierarchy. A relative or missing one
+is below our own parent cgroup, never below the cgroup that we happen to run in.
 """
 
 import errno
@@ -44,7 +44,7 @@ class ContainerCgroup:
 
     @classmethod
     def of(cls, path: str) -> "ContainerCgroup":
-        """Return the cgroup at a path; none at "": then nothing can be limited, counted or paused."""
+        """Return the cgroup at a path. "" means no cgroup, so that nothing can be limited, counted or paused."""
         if not path:
             return cls(Cgroups(cgroup_layout.Layout({}, None), ""), "")
         parent, _, name = path.rpartition("/")
@@ -111,7 +111,7 @@ class ContainerCgroup:
             raise InvalidConfig("linux.resources", f"this machine has no cgroup controller {controller}")
 
     def ignored(self, resources: Resources) -> list[str]:
-        """Return what to tell of limits that the kernel has taken and does not keep."""
+        """Return warnings for the limits that the kernel accepted but ignores."""
         memory = self.cgroups.layout.v1.get("memory")
         members = cgroup_files.v1_ignored(resources.memory, lambda file: self._read(memory, file))
         return [f"memory.{each} has no effect: this kernel ignores it on cgroup v1" for each in members]
@@ -122,7 +122,7 @@ class ContainerCgroup:
         if "devices" in self.cgroups.layout.v1:
             for setting in cgroup_files.default_devices():
                 self._write(setting)
-        elif self.cgroups.layout.unified and not in_user_namespace():  # nobody can make a device there
+        elif self.cgroups.layout.unified and not in_user_namespace():  # no device can be created in a user namespace
             rules = [
                 device_filter.Rule(
                     rule.allow, rule.type, None if rule.major < 0 else rule.major,
@@ -143,7 +143,7 @@ class ContainerCgroup:
         return "io" in self._v2_controllers()
 
     def in_force(self) -> cgroup_files.InForce:
-        """Return the limits that decide how others are written."""
+        """Return the current limits, which affect how others are written."""
         v1, unified = self.cgroups.layout.v1, self.cgroups.layout.unified
         if "cpu" in v1:
             quota, period = self._read(v1["cpu"], "cpu.cfs_quota_us"), self._read(v1["cpu"], "cpu.cfs_period_us")
@@ -215,7 +215,7 @@ class ContainerCgroup:
         self._remove_own_parent()
 
     def _remove_own_parent(self) -> None:
-        """Remove what lies between a relative path and where it began, once nobody else is in it."""
+        """Remove the intermediate cgroups of a relative path, if no other container uses them."""
         parents = PurePosixPath(self.path).parents
         names = [parent.name for parent in parents]
         if OWN_PARENT not in names:
@@ -230,12 +230,14 @@ class ContainerCgroup:
 
 
 def _tree(folder: Path) -> list[Path]:
-    """Return a cgroup and those below it, deepest first, but what goes meanwhile: systemd removes empty scopes, too."""
+    """Return a cgroup and its descendants, deepest first, skipping any that vanish: systemd removes empty
+    scopes too.
+    """
     return [Path(path) for path, _, _ in os.walk(folder, topdown=False)]
 
 
 def _hand_down(folder: Path) -> None:
-    """Let children of a v2 directory have controllers. Raises FailedPrecondition when processes are in the way."""
+    """Enable controllers for the children of a v2 cgroup. Raises FailedPrecondition if it has processes."""
     there = (folder / "cgroup.controllers").read_text().split()
     enabled = (folder / "cgroup.subtree_control").read_text().split()
     for name in _V2_HANDED_DOWN:

@@ -1,8 +1,8 @@
-"""Where the cgroup of a container of the command line is to be; in a user namespace, whether it has one at all.
+"""Choose the cgroup path of a `pyswarm-oci` container, which in a user namespace may have no cgroup at all.
 
-There, only a subtree of cgroup v2 that was delegated can be used: the directory above our own cgroup, if it is ours
-to write, as systemd gives it to a user's units; or the absolute path that config.json names. Without one, a container
-runs in the cgroup of whoever made it, and nothing can be limited.
+In a user namespace only a delegated cgroup v2 subtree can be used: the parent of our own cgroup, if we may write to it,
+as systemd arranges for a user's units; or the absolute path in config.json. Without one, the container runs in its
+creator's cgroup and nothing can be limited.
 """
 
 import os
@@ -49,7 +49,8 @@ def joined(cgroup: ContainerCgroup, wanted: Sequence[str], first_process: int) -
     """
     found, layout = cgroup.folders(), cgroup.cgroups.layout
     if layout.unified and not wanted and (found[""] / "cgroup.subtree_control").read_text().strip():
-        # Divided by the container, as systemd does it: then nobody can be in it, but beside the first process.
+        # The container has created child cgroups, as systemd does, so its own cannot hold processes. Join that of its
+        # main process.
         path = own_path(Path(f"/proc/{first_process}/cgroup").read_text().splitlines())
         found[""] = layout.unified / path.lstrip("/")
     for text in wanted:

@@ -1,6 +1,6 @@
-"""What each command of `pyswarm-oci` does with its arguments; returns the exit code.
+"""The `pyswarm-oci` commands: dispatch parsed arguments and return the exit code.
 
-Reading the command line is `main.py`'s work, and doing the work that of the modules named after it.
+`main.py` parses the command line, and the modules named after the commands implement them.
 """
 
 import argparse
@@ -58,7 +58,7 @@ def _default_root(arguments: argparse.Namespace) -> Path:
 
 
 def _enter_user_namespace(root: Root, arguments: argparse.Namespace) -> None:
-    """Let those commands begin anew that take more than an ordinary user may do."""
+    """Re-execute in a user namespace, for the commands that need more privileges than an ordinary user has."""
     if arguments.command in ("create", "run"):
         rootless.enter_new(load(arguments.bundle / "config.json", lambda _warning: None))
     elif arguments.command in ("start", "exec"):

@@ -1,7 +1,7 @@
-"""The mount option `tmpcopyup`: a tmpfs that begins with what the rootfs has at its place.
+"""The mount option `tmpcopyup`: a tmpfs that starts with a copy of the rootfs content at its mount point.
 
-Made and filled before the container is: what is copied is the rootfs' own, also where another mount of the same
-config.json lies above it.
+It is created and filled before the container, so it copies from the rootfs itself, even if another mount of the same
+config.json covers that path.
 """
 
 import os
@@ -13,7 +13,7 @@ from pyswarm.agent_runtime.kernel import numbers as n
 from pyswarm.agent_runtime.kernel.copying import copy_place
 
 _OWN = ("mode=", "uid=", "gid=")
-"""Options that say what the tmpfs' own directory shall be: then it is not what the rootfs has."""
+"""Options that set the attributes of the tmpfs's root directory, which are then not copied from the rootfs."""
 
 
 def filled_tmpfs(mount: Mount, rootfs: int) -> int:

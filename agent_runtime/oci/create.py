@@ -1,6 +1,6 @@
-"""`create`: from a bundle to a container that waits for its start. What fails half-way is undone.
+"""`pyswarm-oci create`: turn a bundle into a container that waits for its start. A partial failure is undone.
 
-The child is left to whoever adopts our children (containerd's shim, conmon), or to us when we run it ourselves.
+The child is reparented to the caller's subreaper (containerd's shim, conmon), or stays ours with `run`.
 """
 
 import os
@@ -67,7 +67,9 @@ class Creation:
 
 
 def load(path: Path, warn: Callable[[str], None]) -> Spec:
-    """Read and check a config.json; warn of capabilities that nobody here can grant. Raises InvalidConfig, NotFound."""
+    """Read and validate a config.json; warn about capabilities that cannot be granted. Raises
+    InvalidConfig, NotFound.
+    """
     try:
         content = path.read_bytes()
     except OSError as error:
@@ -90,7 +92,7 @@ def decode(content: bytes) -> Spec:
     try:
         spec = runtime_spec.decode_config(content)
     except (msgspec.MsgspecError, UnicodeError, RecursionError) as error:
-        # The library's message ends in the path of the member, as in "- at `$.process.args[0]`".
+        # msgspec's message ends with the path of the field, as in "- at `$.process.args[0]`".
         problem, _, place = str(error).partition(" - at `$.")
         raise InvalidConfig(place.rstrip("`") or "$", problem) from error
     validate(spec)
@@ -150,7 +152,7 @@ def create(root: Root, wanted: Creation, warn: Callable[[str], None]) -> Contain
 
 
 def _look_who_is_in(cgroup: ContainerCgroup, warn: Callable[[str], None]) -> None:
-    """Refuse a frozen cgroup, in which nothing would ever begin; warn of one that others are in already."""
+    """Reject a frozen cgroup, in which nothing would ever start; warn about one that already has processes."""
     if cgroup.is_frozen():
         raise FailedPrecondition(
             f"the container's cgroup {cgroup.path} is frozen already", remedy="Thaw it, or name another cgroupsPath."
@@ -161,7 +163,7 @@ def _look_who_is_in(cgroup: ContainerCgroup, warn: Callable[[str], None]) -> Non
 
 @dataclass(frozen=True)
 class _Creator:
-    """The second half of `create`, when the container has a place."""
+    """The second half of `create`, once the container has its ID and cgroup."""
 
     root: Root
     wanted: Creation
@@ -192,7 +194,7 @@ class _Creator:
         child = clone(spec, program, opened.in_order(given), birthplace, self.stack)
         os.chdir(self.container.bundle)  # where runc and crun run hooks, too
         self.undo.callback(self._kill, child)
-        for name in ("report", "sync"):  # the child's ends: or we would never see it end
+        for name in ("report", "sync"):  # close the child's ends, or we would never see EOF
             os.close(opened.by_name.pop(name))
         set_from_outside(child, spec)
         give_streams(on_the_machine(spec.process.user.uid, spec.linux.uid_mappings))
@@ -212,7 +214,7 @@ class _Creator:
         return container
 
     def _looked_up(self, spec: Spec, rootfs: int) -> Spec:
-        """Complete the spec with what the rootfs tells."""
+        """Complete the spec from the rootfs: HOME, and mount destinations behind symlinks."""
         passwd = read_file(rootfs, "/etc/passwd")
         process = with_whole_environment(spec.process, passwd, sockets=self.wanted.sockets)
         root = msgspec.structs.replace(spec.root, path=self.container.rootfs)
@@ -220,11 +222,11 @@ class _Creator:
         return with_links_followed(spec, partial(follow_links, rootfs))
 
     def _pipes(self, opened: Opened) -> tuple[int, socket.socket]:
-        """Make what the child hears and speaks on; returns our ends."""
+        """Create the pipes and the socket for communicating with the child; return our ends."""
         report = os.open(self.root.report(self.wanted.id), os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC)
         self.stack.callback(os.close, report)
         opened.by_name["report"] = os.open(self.root.report(self.wanted.id), os.O_WRONLY | os.O_CLOEXEC)
-        # Held both ways: its other end comes and goes, and the end of a pipe would look like a word.
+        # O_RDWR: the writer comes and goes, and the child would take an EOF for the signal to start.
         opened.keep("go", os.open(self.root.go(self.wanted.id), os.O_RDWR | os.O_CLOEXEC))
         ours, childs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
         self.stack.callback(ours.close)
@@ -235,10 +237,10 @@ class _Creator:
         state, wanted = oci_state(container, CREATING), self.spec.hooks
         self.root.hooks_begun(container.id).touch()
         self.undo.callback(hooks.run_and_warn, "poststop", wanted.poststop, oci_state(container, "stopped"), self.warn)
-        # The order of the specification; prestart hooks are told `created`, as runc and crun tell them.
+        # The order is the specification's; prestart hooks get the status `created`, as with runc and crun.
         hooks.run_hooks("prestart", wanted.prestart, oci_state(container, CREATED))
         hooks.run_hooks("createRuntime", wanted.create_runtime, state)
-        # Not pivoted yet: the machine's files are in sight, and the container's where its rootfs is.
+        # Before pivot_root: the host's files are visible, and the container's are at its rootfs path.
         hooks.run_inside(
             "createContainer", wanted.create_container, state,
             pidfd=child.pidfd, cwd=container.rootfs, env=self.spec.process.env,
@@ -284,7 +286,7 @@ def give_streams(uid: int) -> None:
             except PermissionError:
                 if not in_user_namespace():
                     raise
-                # Somebody's whom this user namespace does not know: it can be used, but not opened again.
+                # Its owner is not mapped in this user namespace: it can be used, but not reopened.
 
 
 def write_pid_file(path: Path, pid: int) -> None:

@@ -1,4 +1,4 @@
-"""A config.json to begin with, and what this runtime can do, for programs that ask."""
+"""`pyswarm-oci spec` and `features`: an example config.json, and the features that this runtime supports."""
 
 import json
 import os
@@ -24,7 +24,7 @@ def example_spec() -> Spec:
     """Return the spec of a shell on a read-only rootfs, with a terminal, as runc's `spec` has it."""
     namespaces = ["pid", "network", "ipc", "uts", "mount"]
     if not cgroup_layout.detect().v1:
-        namespaces.append("cgroup")  # as runc and crun: what is made for theirs may add it itself
+        namespaces.append("cgroup")  # as in runc and crun: tools written for them may add it themselves
     return Spec(
         process=Process(
             terminal=True,
@@ -50,7 +50,7 @@ def write_spec(bundle: Path, *, rootless: bool) -> None:
     """Write config.json, `rootless` for the ordinary user who calls. Raises AlreadyExists."""
     spec = rootless_spec(example_spec()) if rootless else example_spec()
     config = _without_empty(msgspec.to_builtins(spec))
-    # The specification requires these members, and scripts change them where they are.
+    # The specification requires these fields, and scripts edit them in place.
     config["process"]["user"] = {"uid": spec.process.user.uid, "gid": spec.process.user.gid}
     if rules := spec.linux.resources.devices:
         config["linux"]["resources"]["devices"] = [{"allow": rule.allow, "access": rule.access} for rule in rules]
@@ -63,7 +63,7 @@ def write_spec(bundle: Path, *, rootless: bool) -> None:
 
 
 def _without_empty(value: Any) -> Any:
-    """Leave out the members that say nothing."""
+    """Remove empty fields, recursively."""
     if not isinstance(value, dict):
         return [_without_empty(each) for each in value] if isinstance(value, list | tuple) else value
     kept = {name: _without_empty(member) for name, member in value.items()}

@@ -1,4 +1,4 @@
-"""`exec`: another process in a running container, with its namespaces, cgroups and, unless told otherwise, rights."""
+"""`pyswarm-oci exec`: run a process in a container's namespaces and cgroups, by default with the same privileges."""
 
 import argparse
 import os
@@ -96,7 +96,7 @@ def execute(root: Root, container: Container, wanted: Request, warn: Callable[[s
             try:
                 write_pid_file(Path(wanted.pid_file), pid)
             except OSError:
-                os.kill(pid, signal.SIGKILL)  # nobody would know of it
+                os.kill(pid, signal.SIGKILL)  # without the PID file, the caller could not track it
                 raise
     if wanted.detach:
         return 0
@@ -112,7 +112,7 @@ def _passwd(container: Container) -> str:
     try:
         root = os.open(f"/proc/{container.pid}/root", os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
     except FileNotFoundError:
-        return ""  # it has just ended, which is told when we want to join it
+        return ""  # it has just exited; joining it will report that
     try:
         return read_file(root, "/etc/passwd")
     finally:
@@ -120,7 +120,7 @@ def _passwd(container: Container) -> str:
 
 
 def process_of(spec: Spec, wanted: Request) -> Process:
-    """Return the process to be. Raises InvalidConfig, InvalidArgument."""
+    """Return the process to execute. Raises InvalidConfig, InvalidArgument."""
     if wanted.process_file:
         try:
             process = runtime_spec.decode_process(Path(wanted.process_file).read_bytes())

@@ -1,7 +1,7 @@
-"""Run the hooks of a config.json: programs that the caller wants run at points of a container's life.
+"""Run the OCI lifecycle hooks of a config.json.
 
-Each gets the container's state on its standard input, the environment it names, and its time. Those for the container
-run in its namespaces, the others where we are.
+Each hook gets the container's state on stdin, its configured environment and its timeout. Container hooks run in the
+container's namespaces, the others in ours.
 """
 
 import os
@@ -21,7 +21,7 @@ _FAILED = 125
 
 class HookFailed(FailedPrecondition):
     code = "hook-failed"
-    remedy = "See what the hook says, or remove it from the bundle's config.json."
+    remedy = "Check the hook's output, or remove the hook from the bundle's config.json."
 
 
 def run_hooks(kind: str, hooks: Sequence[Hook], state: Mapping[str, Any]) -> None:
@@ -33,8 +33,9 @@ def run_hooks(kind: str, hooks: Sequence[Hook], state: Mapping[str, Any]) -> Non
 def run_inside(
     kind: str, hooks: Sequence[Hook], state: Mapping[str, Any], *, pidfd: int, cwd: str, env: Sequence[str]
 ) -> None:
-    """Run hooks in the namespaces of a container's process, in the directory `cwd` there. Those without an environment
-    of their own have that of the container, `env`: ours is none of its programs' business. Raises HookFailed."""
+    """Run hooks in the namespaces of a container's process, in the directory `cwd` there. A hook without its own
+    environment gets the container's, `env`, so that ours does not leak into the container. Raises HookFailed.
+    """
     for index, hook in enumerate(hooks):
         own = hook if hook.env is not None else msgspec.structs.replace(hook, env=tuple(env))
         in_namespaces(pidfd, cwd, lambda index=index, own=own: _run(f"hooks.{kind}[{index}]", own, state))  # type: ignore[misc]
@@ -65,7 +66,7 @@ def in_namespaces(pidfd: int, cwd: str, work: Callable[[], None]) -> None:
         code = _FAILED
         try:
             os.close(read)
-            # Nobody in there may look into us.
+            # Processes in the container must not be able to inspect us.
             syscalls.prctl(n.PR_SET_DUMPABLE, 0)
             flags = (
                 n.CLONE_NEWNS | n.CLONE_NEWUTS | n.CLONE_NEWIPC | n.CLONE_NEWNET | n.CLONE_NEWPID | n.CLONE_NEWCGROUP
@@ -87,7 +88,7 @@ def in_namespaces(pidfd: int, cwd: str, work: Callable[[], None]) -> None:
 
 
 def run_and_warn(kind: str, hooks: Sequence[Hook], state: Mapping[str, Any], warn: Callable[[str], None]) -> None:
-    """Run hooks whose failure changes nothing any more: it is only told."""
+    """Run hooks whose failure only causes a warning."""
     for index, hook in enumerate(hooks):
         try:
             _run(f"hooks.{kind}[{index}]", hook, state)

@@ -1,6 +1,6 @@
-"""Clone a child that runs a start program, and meet it where it waits for us: terminal, hooks, seccomp listener.
+"""Clone a child that runs a start program, and serve its synchronization points: terminal, hooks, seccomp listener.
 
-What it tells: one byte on `sync` for each meeting, and on the report FIFO which operation failed.
+The child writes one byte to `sync` at each point, and reports a failed operation on the report FIFO.
 """
 
 import os
@@ -27,11 +27,12 @@ _ENOENT, _EACCES, _ENOTDIR, _EISDIR = 2, 13, 20, 21
 
 
 class StartFailed(FailedPrecondition):
-    """The child could not become what the config.json asks for; `exit_code` is a shell's for a program
-    that cannot be executed, else 1."""
+    """The child failed to set up or execute the container. `exit_code` is a shell's for a program that cannot be
+    executed, else 1.
+    """
 
     code = "start-failed"
-    remedy = "Correct that member of the bundle's config.json, or the image."
+    remedy = "Correct that field of the bundle's config.json, or the image."
 
     def __init__(self, message: str, exit_code: int) -> None:
         super().__init__(message)
@@ -114,7 +115,9 @@ def meet(
     *,
     until_executed: bool = False,
 ) -> None:
-    """Answer the child until it is ready, or executes its program. Raises StartFailed, and what an answer raises."""
+    """Handle the child's requests until it is ready or executes its program. Raises StartFailed, and whatever a handler
+    raises.
+    """
     poll = select.poll()
     poll.register(sync, select.POLLIN)
     poll.register(report, select.POLLIN)
@@ -137,7 +140,7 @@ def meet(
 
 
 def explain_report(data: bytes, steps: Sequence[ProgramStep], process: Process, *, first: int = 0) -> None:
-    """Raise StartFailed for a failure record; do nothing for the end of a child that executes, or was killed."""
+    """Raise StartFailed for a failure record. Do nothing for EOF, which means that the child executed or was killed."""
     if len(data) != FAILURE.size:
         return
     index, number = FAILURE.unpack(data)

@@ -1,4 +1,4 @@
-"""`start`, `kill`, `delete`, `pause`, `resume`: what moves a container of the command line through its life."""
+"""The `pyswarm-oci` commands `start`, `kill`, `delete`, `pause` and `resume`."""
 
 import os
 import select
@@ -52,7 +52,7 @@ def start(root: Root, container: Container, warn: Callable[[str], None]) -> None
         os.close(go)
         poll = select.poll()
         poll.register(report, select.POLLIN)
-        poll.poll()  # its words, or the end: it has reached execve
+        poll.poll()  # a failure record, or EOF once it has reached execve
         said = os.read(report, FAILURE.size)
     finally:
         os.close(report)
@@ -61,8 +61,9 @@ def start(root: Root, container: Container, warn: Callable[[str], None]) -> None
 
 
 def _inside(root: Root, container: Container, process: Process, hook: Hook, name: str) -> Hook:
-    """Return what runs a hook as `exec` runs a program: the image may have brought it, and it is to have no more rights
-    than the container, as with runc."""
+    """Wrap a hook so that it runs through `exec`. It may come from the image, so it must have no more privileges than
+    the container, as with runc.
+    """
     env = process.env if hook.env is None else hook.env
     wanted = msgspec.structs.replace(
         process, args=(hook.path, *hook.args[1:]), env=env, cwd="/", terminal=False, console_size=None
@@ -81,9 +82,9 @@ def kill(root: Root, container: Container, number: int, *, everyone: bool) -> No
             with suppress(ProcessLookupError):
                 os.kill(pid, number)
         if status == STOPPED:
-            return  # the first process of a shared pid namespace takes nobody along
+            return  # in a shared PID namespace, other processes can outlive the main one
     if everyone and container.cgroup:
-        pass  # they have it
+        pass  # already signalled above
     elif status == STOPPED:
         raise FailedPrecondition(
             f"cannot kill container {container.id}: it is {STOPPED}: process already finished",
@@ -104,7 +105,7 @@ def kill(root: Root, container: Container, number: int, *, everyone: bool) -> No
 
 def signal_number(text: str) -> int:
     """Return the number of `9`, `KILL` or `SIGKILL`."""
-    if text.isdecimal() and int(text) < signal.NSIG:  # 0 only asks whether there is anybody
+    if text.isdecimal() and int(text) < signal.NSIG:  # 0 only checks that the process exists
         return int(text)
     name = text.upper()
     try:
@@ -177,6 +178,6 @@ def forward_signals(pid: int) -> None:
 def wait_for(pid: int) -> int:
     """Wait for our child's end; returns its wait status."""
     while True:
-        found, status = os.waitpid(-1, 0)  # what was left to us is reaped as well
+        found, status = os.waitpid(-1, 0)  # also reaps orphans that were reparented to us
         if found == pid:
             return status

@@ -1,4 +1,4 @@
-"""Hand the listener of a seccomp filter to the agent that answers its calls."""
+"""Pass a seccomp filter's notification listener to the seccomp agent."""
 
 import os
 import socket
@@ -32,7 +32,7 @@ def hand_over(spec: Spec, container: Container, pid: int, pidfd: int) -> None:
             connection.connect(seccomp.listener_path)
             socket.send_fds(connection, [message], [listener])
     except OSError as error:
-        problem = f"nobody listens on {seccomp.listener_path}: {os.strerror(error.errno or 0)}"
+        problem = f"cannot connect to {seccomp.listener_path}: {os.strerror(error.errno or 0)}"
         raise InvalidConfig("linux.seccomp.listenerPath", problem) from error
     finally:
         os.close(listener)

@@ -1,7 +1,7 @@
-"""`pyswarm-oci`: the OCI command line with runc's commands and flags.
+"""`pyswarm-oci`: the OCI runtime command line, with runc's commands and flags.
 
-Errors go to stderr and, if asked, to a log, in the form containerd and conmon read. argparse, not click: whoever
-drives a runtime starts it several times a container, and every module counts.
+Errors go to stderr and, optionally, to a log in the format that containerd and conmon read. It uses argparse rather
+than click: an engine starts the runtime several times per container, so import time matters.
 """
 
 import argparse
@@ -33,11 +33,11 @@ def main() -> None:
 
 def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(prog="pyswarm-oci", description="Run containers from OCI bundles.")
-    parser.add_argument("--root", type=Path, help=f"where containers are remembered ({commands.DEFAULT_ROOT})")
+    parser.add_argument("--root", type=Path, help=f"directory for container state ({commands.DEFAULT_ROOT})")
     parser.add_argument(commands.ENTERED, action="store_true", help=argparse.SUPPRESS)
     parser.add_argument("--log", type=_path, default="", help="write errors to this file as well")
     parser.add_argument("--log-format", choices=("text", "json"), default="text")
-    parser.add_argument("--debug", action="store_true", help="taken for callers of runc; changes nothing")
+    parser.add_argument("--debug", action="store_true", help="accepted for runc compatibility; has no effect")
     parser.add_argument("--systemd-cgroup", action="store_true", help="have systemd make the cgroups")
     parser.add_argument("--rootless", default="auto", help=argparse.SUPPRESS)
     parser.add_argument("--criu", default="", help=argparse.SUPPRESS)
@@ -51,7 +51,7 @@ def _parser() -> argparse.ArgumentParser:
 
 
 def _path(text: str) -> str:
-    """Return an absolute path, "" for none: it is used when we are in another directory."""
+    """Return an absolute path, or "" for none, because it is used after changing the working directory."""
     return os.path.abspath(text) if text else ""
 
 
@@ -71,10 +71,10 @@ def _create(parser: argparse.ArgumentParser) -> None:
 
 
 def _run(parser: argparse.ArgumentParser) -> None:
-    """Create and start a container, and wait for its end."""
+    """Create and start a container, and wait for it to exit."""
     _create_flags(parser)
     parser.add_argument("--detach", "-d", action="store_true", help="do not wait")
-    parser.add_argument("--keep", action="store_true", help="do not delete it at its end")
+    parser.add_argument("--keep", action="store_true", help="do not delete the container when it exits")
     parser.add_argument("--no-subreaper", action="store_true", help=argparse.SUPPRESS)
 
 
@@ -135,19 +135,19 @@ def _ps(parser: argparse.ArgumentParser) -> None:
 
 
 def _events(parser: argparse.ArgumentParser) -> None:
-    """Show what a container uses, and when it runs out of memory."""
+    """Show a container's resource usage and OOM events."""
     parser.add_argument("--interval", default="5s")
-    parser.add_argument("--stats", action="store_true", help="once")
+    parser.add_argument("--stats", action="store_true", help="show the statistics once and exit")
     _only_id(parser)
 
 
 def _pause(parser: argparse.ArgumentParser) -> None:
-    """Stop every process of a container where it is."""
+    """Suspend all processes of a container."""
     _only_id(parser)
 
 
 def _resume(parser: argparse.ArgumentParser) -> None:
-    """Let a paused container go on."""
+    """Resume a paused container."""
     _only_id(parser)
 
 
@@ -160,19 +160,21 @@ def _update(parser: argparse.ArgumentParser) -> None:
 
 
 def _list(parser: argparse.ArgumentParser) -> None:
-    """Show the containers there are."""
+    """List containers."""
     parser.add_argument("--format", "-f", choices=("table", "json"), default="table")
     parser.add_argument("--quiet", "-q", action="store_true")
 
 
 def _spec(parser: argparse.ArgumentParser) -> None:
-    """Write a config.json to begin with."""
+    """Write an example config.json."""
     parser.add_argument("--bundle", "-b", type=Path, default=Path())
-    parser.add_argument("--rootless", action="store_true", dest="rootless_spec", help="for the ordinary user who calls")
+    parser.add_argument(
+        "--rootless", action="store_true", dest="rootless_spec", help="generate a config for a rootless container"
+    )
 
 
 def _features(_parser: argparse.ArgumentParser) -> None:
-    """Show what this runtime can do."""
+    """Show the features that this runtime supports."""
 
 
 _COMMANDS = {

@@ -1,4 +1,4 @@
-"""What the command line tells: on stderr, and in a log in the form that containerd and conmon read."""
+"""Errors and warnings of `pyswarm-oci`: on stderr, and in a log in the format that containerd and conmon read."""
 
 import datetime
 import json
@@ -20,7 +20,7 @@ class Messages:
     def warn(self, text: str) -> None:
         if self._log is None:
             print(f"pyswarm-oci: warning: {text}", file=sys.stderr)
-        else:  # our stderr may be the container's own: who reads that did not ask for us
+        else:  # our stderr may be the container's, whose reader does not expect our warnings
             self._write("warning", text)
 
     def _write(self, level: str, text: str) -> None:
@@ -36,5 +36,5 @@ class Messages:
 
 
 def timestamp() -> str:
-    """Return the present moment as RFC 3339 has it."""
+    """Return the current time in RFC 3339 format."""
     return datetime.datetime.fromtimestamp(SYSTEM_CLOCK.now(), datetime.UTC).isoformat().replace("+00:00", "Z")

@@ -1,4 +1,4 @@
-"""`list`, `ps`, `events`: what the containers of the command line are and use. Changes nothing."""
+"""The read-only `pyswarm-oci` commands: `list`, `ps` and `events`."""
 
 import json
 import subprocess
@@ -38,8 +38,8 @@ def _print_table(rows: Sequence[Sequence[str]]) -> None:
 
 
 def show_processes(container: Container, *, as_json: bool, options: Sequence[str]) -> None:
-    """Print the pids in the container's cgroup, or what ps(1) says of them."""
-    pids = ContainerCgroup.needed(container.cgroup, "tell its processes").processes()
+    """Print the PIDs in the container's cgroup, or their lines of ps(1)."""
+    pids = ContainerCgroup.needed(container.cgroup, "list its processes").processes()
     if as_json:
         print(json.dumps(sorted(pids)))
         return
@@ -57,10 +57,11 @@ def show_processes(container: Container, *, as_json: bool, options: Sequence[str
 
 
 def show_events(root: Root, container: Container, *, interval: str, once: bool) -> None:
-    """Print a line of JSON with what the container uses, every `interval` until it stops; and one when the kernel has
-    killed for want of memory."""
+    """Print a line of JSON with the container's resource usage every `interval` until it stops, and one for each OOM
+    event.
+    """
     refuse_unless(status_of(root, container), (CREATED, RUNNING, PAUSED), "watch", container.id)
-    cgroup, seconds = ContainerCgroup.needed(container.cgroup, "tell what it uses"), seconds_of(interval)
+    cgroup, seconds = ContainerCgroup.needed(container.cgroup, "read its resource usage"), seconds_of(interval)
     kills = cgroup.cgroups.oom_kills(cgroup.name)
     while True:
         _print_event("stats", container.id, usage(cgroup))
@@ -80,7 +81,7 @@ def _print_event(kind: str, container_id: str, data: Any) -> None:
 
 
 def _compact(value: Any) -> str:
-    """Return JSON as runc writes it, in which scripts look for words."""
+    """Return compact JSON as runc writes it, because scripts grep it."""
     return json.dumps(value, separators=(",", ":"))
 
 

@@ -1,7 +1,6 @@
-"""Open what a start program expects: the rootfs, bind sources, namespaces, devices, cgroup files.
+"""Open the descriptors that a start program expects: the rootfs, bind sources, namespaces, devices, cgroup files.
 
-Blocking. Every path here is one of the machine's, named by whoever wrote the config.json; paths inside the container
-are the program's to resolve.
+Blocking. Every path here is a host path from config.json; the start program resolves paths inside the container.
 """
 
 import os
@@ -41,8 +40,9 @@ def rootfs_path(spec: Spec, bundle: Path) -> Path:
 
 @contextmanager
 def in_its_mount_namespace(spec: Spec) -> Iterator[None]:
-    """Be where the paths of the config.json lead, if the container joins a mount namespace: whoever made that one may
-    have mounted the rootfs there alone. Raises InvalidConfig."""
+    """If the container joins a mount namespace, enter it temporarily to resolve the paths of config.json: the rootfs
+    may be mounted only there. Raises InvalidConfig.
+    """
     joined = next((at for at, each in enumerate(spec.linux.namespaces) if each.type == "mount" and each.path), None)
     if joined is None:
         yield
@@ -67,8 +67,9 @@ def in_its_mount_namespace(spec: Spec) -> Iterator[None]:
 
 
 def with_cgroup_mounts(spec: Spec, cgroup: ContainerCgroup) -> Spec:
-    """Replace each mount of type `cgroup` by what shows the container its own cgroups: the v2 directory, or one bind
-    mount a v1 hierarchy in a small file system."""
+    """Replace each mount of type `cgroup` by mounts of the container's own cgroups: the v2 directory, or a tmpfs with
+    one bind mount per v1 hierarchy.
+    """
     found: list[Mount] = []
     after: list[Mount] = []
     for mount in spec.mounts:
@@ -147,20 +148,22 @@ def _open_sources(spec: Spec, bundle: Path, opened: Opened) -> None:
 
 
 def _device(spec: Spec, index: int, folder: Path) -> int:
-    """Make a device for a container in whose user namespace nobody could, and return a mount of it."""
+    """Create a device node for a container in a user namespace, where mknod is not permitted, and return a
+    mount of it.
+    """
     device, node = spec.linux.devices[index], folder / f"device-{index}"
     os.mknod(node, DEVICE_TYPES[device.type], os.makedev(device.major, device.minor))
     owner = on_the_machine(device.uid, spec.linux.uid_mappings), on_the_machine(device.gid, spec.linux.gid_mappings)
     os.chown(node, *owner)
     node.chmod(stat.S_IMODE(device.file_mode))
     tree = mounts.clone_tree(node, recursive=False)
-    # /run, where we keep what belongs to a container, is no place for devices.
+    # The container's state directory is under /run, which is mounted nodev.
     mounts.change(tree, remove=n.MOUNT_ATTR_NODEV, propagation=n.MS_PRIVATE)
     return tree
 
 
 def on_the_machine(number: int, mappings: Sequence[IdMapping]) -> int:
-    """Return the machine's number of a container's user or group."""
+    """Map a container's UID or GID to the host's."""
     for mapping in mappings:
         if mapping.container_id <= number < mapping.container_id + mapping.size:
             return mapping.host_id + number - mapping.container_id
@@ -176,7 +179,7 @@ def _filled_tmpfs(field: str, mount: Mount, rootfs: int) -> int:
 
 def _rootfs(path: Path, propagation: str) -> int:
     tree = mounts.clone_tree(path)
-    # Whether it takes part in what happens on the machine; never the other way before the root is changed.
+    # It may receive the host's mounts, but must never propagate to the host before the root is changed.
     keeps_in_touch = propagation.removeprefix("r") in ("shared", "slave")
     mounts.change(tree, propagation=n.MS_SLAVE if keeps_in_touch else n.MS_PRIVATE, recursive=True)
     return tree
@@ -219,8 +222,9 @@ def _bind_source(field: str, mount: Mount, bundle: Path, spec: Spec) -> int:
 
 
 def _set_propagation(tree: int, wanted: Propagation | None) -> None:
-    """What is mounted below a source follows it, unless that is to be shared: a part of a container that took part in
-    what happens on the machine was not asked for."""
+    """Make the source's submounts private, unless shared or slave propagation is requested, so that no part of the
+    container exchanges mounts with the host unasked.
+    """
     if wanted is None or wanted.flag not in (n.MS_SHARED, n.MS_SLAVE):
         mounts.change(tree, propagation=n.MS_PRIVATE, recursive=True)
     if wanted is not None:

@@ -1,4 +1,4 @@
-"""Whether this machine can put a process under the AppArmor profile that it is to have."""
+"""Check that the host supports AppArmor if a process has a profile."""
 
 from pathlib import Path
 
@@ -9,7 +9,7 @@ _ENABLED = Path("/sys/module/apparmor/parameters/enabled")
 
 
 def refuse_without_apparmor(process: Process, *, enabled: Path = _ENABLED) -> None:
-    """Raise InvalidConfig: without a word, a process would run with less protection than was asked for."""
+    """Raise InvalidConfig rather than silently run a process with less protection than requested."""
     if process.apparmor_profile in ("", "unconfined"):
         return
     if not enabled.exists() or enabled.read_text().strip() != "Y":

@@ -1,11 +1,10 @@
-"""`pyswarm-oci` for an ordinary user: enter a user namespace in which what a container takes is allowed, and go on
-there.
+"""Rootless `pyswarm-oci`: enter a user namespace that has the privileges needed for containers, and continue there.
 
-To create, that is a new one with the ids that config.json maps; it becomes the container's own. To start or to execute
-something, it is the container's. Either way the program begins anew in it, so that its memory belongs to that
-namespace. What was allowed before still is: files and signals are those of the user who called.
+For `create`, it is a new namespace with the ID mappings of config.json, which becomes the container's. For `start` and
+`exec`, it is the container's. In both cases the program re-executes itself, so that its memory belongs to that
+namespace. It retains the calling user's access to files and processes.
 
-More than the user's own id is mapped by newuidmap and newgidmap, within what /etc/subuid and /etc/subgid grant.
+IDs other than the user's own are mapped by newuidmap and newgidmap, within the ranges of /etc/subuid and /etc/subgid.
 """
 
 import os
@@ -29,7 +28,7 @@ from pyswarm.agent_runtime.kernel.syscalls import syscall, unshare
 from pyswarm.proto.errors import FailedPrecondition
 
 ENTERED = "--in-user-namespace"
-"""Given to the program when it begins anew."""
+"""The flag that is added when the program re-executes itself."""
 
 
 class CannotMapIds(FailedPrecondition):
@@ -38,7 +37,7 @@ class CannotMapIds(FailedPrecondition):
 
 
 def is_ordinary_user() -> bool:
-    """Whether we may not do to the machine what making a container takes."""
+    """Whether we lack the host privileges that creating a container needs."""
     return "CAP_SYS_ADMIN" not in own_capabilities("CapEff")
 
 
@@ -48,17 +47,17 @@ def is_users_root() -> bool:
 
 
 def default_root() -> Path:
-    """Return where a user's containers are remembered. Raises FailedPrecondition."""
+    """Return the default state directory for a user's containers. Raises FailedPrecondition."""
     folder = os.environ.get("XDG_RUNTIME_DIR", "")
     if not folder:
         raise FailedPrecondition(
-            "there is no place to remember containers in: XDG_RUNTIME_DIR is not set", remedy="Give one with --root."
+            "no directory for container state: XDG_RUNTIME_DIR is not set", remedy="Give one with --root."
         )
     return Path(folder, "pyswarm-oci")
 
 
 def enter_new(spec: Spec) -> NoReturn:
-    """Begin anew in a new user namespace with the ids that `spec` maps, as its root. Raises SwarmError."""
+    """Re-execute as root of a new user namespace with the ID mappings of `spec`. Raises SwarmError."""
     if not any(each.type == "user" and not each.path for each in spec.linux.namespaces):
         raise InvalidConfig(
             "linux.namespaces",
@@ -90,7 +89,7 @@ def enter_new(spec: Spec) -> NoReturn:
 
 
 def enter_that_of(pid: int) -> NoReturn:
-    """Begin anew in the user namespace of a container's process, as its root. Raises OSError."""
+    """Re-execute as root of the user namespace of a container's process. Raises OSError."""
     descriptor = os.open(f"/proc/{pid}/ns/user", os.O_RDONLY | os.O_CLOEXEC)
     syscall("setns", descriptor, n.CLONE_NEWUSER)
     _begin_anew()
@@ -105,9 +104,9 @@ def _begin_anew() -> NoReturn:
 
 
 def _start_helper(uids: Sequence[IdMapping], gids: Sequence[IdMapping]) -> tuple[int, int, int]:
-    """Start a process that stays in this user namespace, to map our ids when we have left it.
+    """Fork a helper that stays in this user namespace, to write our ID maps after we have left it.
 
-    Returns its pid, a descriptor to let it go on, and one on which it tells what went wrong.
+    Returns its PID, a descriptor to release it, and one on which it reports errors.
     """
     ours, (wait, go), (said, tell) = os.getpid(), os.pipe2(os.O_CLOEXEC), os.pipe2(os.O_CLOEXEC)
     helper = os.fork()
@@ -128,7 +127,7 @@ def _start_helper(uids: Sequence[IdMapping], gids: Sequence[IdMapping]) -> tuple
 
 def _map_ids(pid: int, uids: Sequence[IdMapping], gids: Sequence[IdMapping]) -> None:
     if len(gids) == 1 and gids[0].size == 1:
-        # The kernel's condition for one who maps a group without being granted it.
+        # The kernel requires this before an unprivileged process may write gid_map.
         Path(f"/proc/{pid}/setgroups").write_text("deny")
     for name, program, mappings in (("gid_map", "newgidmap", gids), ("uid_map", "newuidmap", uids)):
         lines = [[str(each.container_id), str(each.host_id), str(each.size)] for each in mappings]
@@ -171,7 +170,7 @@ def rootless_spec(spec: Spec) -> Spec:
 
 
 def _mappings(own: int, granted: Path) -> tuple[IdMapping, ...]:
-    """Map 0 to one's own id, and from 1 on those that are granted (subuid(5))."""
+    """Map 0 to the caller's ID, and the IDs from 1 on to the subordinate ranges (subuid(5))."""
     mappings = [IdMapping(0, own, 1)]
     names = {str(os.getuid())}
     try:

@@ -1,9 +1,8 @@
-"""A container's cgroup as a scope of systemd's, for `--systemd-cgroup`: what it is called, where it lies, how it is
-limited.
+"""`--systemd-cgroup`: a container's cgroup as a systemd scope, with its name, path and limits.
 
-systemd owns the tree and would undo what it does not know at its next reload, so limits are properties of the scope
-as well as files. A scope begins around a process: a placeholder of ours, until the container's first process is born
-there.
+systemd owns the cgroup tree and would reset unknown limits at its next reload, so limits are set as properties of the
+scope as well as in files. A scope needs a process to start: a placeholder fills it until the container's main process
+is cloned into it.
 """
 
 import os
@@ -62,7 +61,7 @@ def folder_of(slice_name: str) -> str:
 
 
 def properties(settings: Iterable[Setting]) -> list[systemd.Property]:
-    """Return the unit properties that say the same as files of cgroup v2, where there are such. Pure."""
+    """Return the unit properties that correspond to these cgroup v2 settings, where there are any. Pure."""
     found: list[systemd.Property] = []
     for each in settings:
         if each.file in _NUMBERS:
@@ -122,7 +121,7 @@ def started(scope: Scope, resources: Resources) -> Iterator[None]:
             ("Description", ("s", f"container {scope.name.removesuffix('.scope')}")),
             ("Slice", ("s", scope.slice)),
             ("Delegate", ("b", True)),
-            # Whoever drives us stops containers at a shutdown, and remembers those that failed.
+            # The engine that calls us stops containers at shutdown, and tracks failed ones itself.
             ("DefaultDependencies", ("b", False)),
             ("CollectMode", ("s", "inactive-or-failed")),
             *properties(cgroup_files.v2_files(resources)),
@@ -137,7 +136,7 @@ def started(scope: Scope, resources: Resources) -> Iterator[None]:
 
 
 def _hold_the_place(wait: int, end: int) -> None:
-    """Be in a cgroup until our parent says otherwise, or is gone."""
+    """Stay in the cgroup until the parent closes the pipe or exits."""
     try:
         os.close(end)
         for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
@@ -163,9 +162,9 @@ def _start(manager: systemd.Manager, name: str, process: int, wanted: list[syste
 
 
 def forget(name: str, warn: Callable[[str], None]) -> None:
-    """Have systemd forget the scope of a container that is gone, "" for none.
+    """Stop the scope of a container that is gone; "" for none.
 
-    It hears of an empty cgroup a moment later, and may never hear of one that was removed meanwhile.
+    systemd notices an empty cgroup only after a delay, and may never notice one that was removed meanwhile.
     """
     if name:
         try:
@@ -176,7 +175,7 @@ def forget(name: str, warn: Callable[[str], None]) -> None:
 
 
 def limit(scope: Scope, resources: Resources, in_force: cgroup_files.InForce) -> None:
-    """Tell systemd of changed limits, so that it keeps them."""
+    """Update the scope's properties, so that systemd preserves the changed limits."""
     wanted = properties(cgroup_files.v2_files(resources, in_force))
     if wanted:
         with systemd.Manager(of_user=scope.of_user) as manager:

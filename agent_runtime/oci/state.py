@@ -1,11 +1,11 @@
-"""What the command line remembers of a container: one directory under `--root`, written whole or not at all.
+"""Container state of `pyswarm-oci`: one directory per container under `--root`, written atomically.
 
-`state.json` says what it is, `config.json` is the bundle's as it was at create, and two FIFOs connect `start` to the
-child that waits: `go`, and `report`, on which it tells which operation failed. The status is not stored: it is what
-the kernel says.
+`state.json` describes the container, and `config.json` is a copy of the bundle's at `create`. Two FIFOs connect `start`
+to the waiting child: `go`, and `report`, on which the child reports a failed operation. The status is not stored, but
+read from the kernel.
 
-Before there is a `state.json`, `claim.json` says what is being created, and the creator holds a lock on it: one that
-can be had was abandoned. It is a lock of the process, which no child inherits.
+Until `state.json` exists, `claim.json` describes what is being created, and the creating process holds a lock on it. A
+claim that can be locked was abandoned. It is a POSIX record lock, which children do not inherit.
 """
 
 import fcntl
@@ -46,7 +46,7 @@ class Container(msgspec.Struct, frozen=True):
     cgroup: str
     owner: str = ""
     scope: str = ""
-    """The systemd unit whose cgroup it is, if it is one's."""
+    """The systemd scope that owns its cgroup, if any."""
     annotations: dict[str, str] = {}
     first_step: int = 0
     steps: tuple[ProgramStep, ...] = ()
@@ -107,7 +107,7 @@ class Root:
                 os.close(held)
 
     def _take_abandoned(self, container_id: str) -> int:
-        """Return the locked descriptor of a claim that nobody holds, -1 for none."""
+        """Lock and return the descriptor of an abandoned claim; -1 if there is none."""
         if (self.folder(container_id) / "state.json").exists():
             return -1
         try:
@@ -122,12 +122,12 @@ class Root:
             return -1
         if (self.folder(container_id) / "state.json").exists():
             os.close(held)
-            return -1  # it was done a moment ago
+            return -1  # the creation has just completed
         return held
 
     @contextmanager
     def _alone(self) -> Iterator[None]:
-        """Hold off everybody else who makes claims or looks at them, for a moment."""
+        """Briefly exclude other processes from creating or inspecting claims."""
         descriptor = os.open(self.path / ".lock", os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
         try:
             fcntl.flock(descriptor, fcntl.LOCK_EX)

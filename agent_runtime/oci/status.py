@@ -1,4 +1,4 @@
-"""What a container is doing, as the kernel says, and the OCI state object that tells others."""
+"""A container's status, read from the kernel, and the OCI state object."""
 
 import os
 from pathlib import Path
@@ -46,13 +46,13 @@ def oci_state(container: Container, status: str) -> dict[str, Any]:
 
 
 def full_state(root: Root, container: Container) -> dict[str, Any]:
-    """Return what the `state` command shows: the specification's members and runc's."""
+    """Return the output of the `state` command: the specification's fields and runc's."""
     more = {"rootfs": container.rootfs, "created": container.created, "owner": container.owner}
     return {**oci_state(container, status_of(root, container)), **more}
 
 
 def owner() -> str:
-    """Return the name of whoever calls, as `list` shows it."""
+    """Return the calling user's name, as `list` shows it."""
     import pwd
 
     try:

@@ -1,4 +1,6 @@
-"""Terminals: fetch the one a container opened, hand it to whoever wants it, or carry bytes between it and ours."""
+"""Container terminals: fetch the master from the child, send it to a console socket, or relay it to our own
+terminal.
+"""
 
 import array
 import fcntl
@@ -33,7 +35,7 @@ def fetch(pidfd: int) -> int:
 
 
 def hand_over(console_socket: str, master: int) -> None:
-    """Send a terminal to whoever listens on a socket, and close it."""
+    """Send a terminal's master over a console socket, and close it."""
     try:
         with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as connection:
             connection.connect(console_socket)
@@ -50,14 +52,14 @@ def hand_over(console_socket: str, master: int) -> None:
 def check_console_socket(path: str) -> None:
     if not path or not Path(path).is_socket():
         raise InvalidArgument(
-            "process.terminal is set, and there is nobody to hand the terminal to",
+            "process.terminal is set, but there is no console socket to send the terminal to",
             remedy="Give --console-socket with a socket that is listened on, or clear process.terminal.",
         )
 
 
 @contextmanager
 def raw(descriptor: int) -> Iterator[None]:
-    """Let every key through, if the descriptor is a terminal."""
+    """Put the descriptor into raw mode, if it is a terminal."""
     if not os.isatty(descriptor):
         yield
         return
@@ -80,8 +82,10 @@ def resize(master: int) -> None:
 
 
 def carry(master: int, pidfd: int) -> None:
-    """Carry bytes between our standard streams and a terminal until its process has ended and all is said."""
-    # A process that waits until we hear it takes no input: we must never wait for that in turn.
+    """Relay bytes between our standard streams and a terminal, until its process has exited and its output
+    is drained.
+    """
+    # Never block on writing input: the process may itself be blocked until we read its output.
     os.set_blocking(master, False)
     untold = b""
     poll = select.poll()
@@ -121,7 +125,7 @@ def carry(master: int, pidfd: int) -> None:
 
 
 def _tell(master: int, data: bytes) -> bytes:
-    """Give a terminal what it takes now; return the rest."""
+    """Write as much as the terminal accepts now; return the rest."""
     try:
         return data[os.write(master, data) :]
     except BlockingIOError:

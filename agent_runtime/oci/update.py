@@ -43,11 +43,11 @@ FLAGS: dict[str, tuple[str, str, Callable[[str], Any]]] = {
     "memory-swap": ("memory", "swap", _bytes), "kernel-memory": ("memory", "kernel", _bytes),
     "kernel-memory-tcp": ("memory", "kernelTCP", _bytes), "pids-limit": ("pids", "limit", _integer),
 }  # fmt: skip
-"""runc's flags: which member of `resources` each one sets."""
+"""runc's flags, and the field of `resources` that each one sets."""
 
 
 def update(root: Root, container: Container, arguments: argparse.Namespace, warn: Callable[[str], None]) -> None:
-    """Change the limits. Raises InvalidConfig, InvalidArgument, leaving what the kernel took before the fault."""
+    """Change the limits. Raises InvalidConfig, InvalidArgument; limits written before the error stay in effect."""
     refuse_unless(status_of(root, container), (CREATED, RUNNING, PAUSED), "update", container.id)
     resources = wanted_resources(arguments)
     cgroup = ContainerCgroup.needed(container.cgroup, "limit it")

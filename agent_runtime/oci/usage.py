@@ -1,4 +1,4 @@
-"""What a container uses, in the shape of runc's `events --stats`, from v1 or v2 files.
+"""A container's resource usage in the format of runc's `events --stats`, from cgroup v1 or v2 files.
 
 A file that this kernel does not have counts as 0.
 """

@@ -26,7 +26,7 @@ CPU_WEIGHT: Final = 1000
 """Ten times the default, which all containers together have. `pyswarmd.service` has the same two values."""
 
 _UNMANAGED = re.compile(r"/|/init|/user\.slice(/user-\d+\.slice(/session-\w+\.scope)?)?").fullmatch
-"""Cgroups that a process is in because nobody chose one for it. `/init` is from `Cgroups.hand_down_controllers`."""
+"""Cgroups that a process is in only by default. `/init` is from `Cgroups.enable_controllers`."""
 
 
 class DaemonPriority:

@@ -1,4 +1,4 @@
-"""Fixtures of the runtime's tests: a busybox rootfs, a daemon of one's own, a disk that is soon full."""
+"""Fixtures of the runtime's tests: a busybox rootfs, a private daemon, and a small disk that fills up quickly."""
 
 import os
 import tempfile
@@ -22,7 +22,7 @@ def layer() -> Iterator[Path]:
 
 @pytest.fixture
 def disk() -> Iterator[Path]:
-    """A file system of 2 MiB that is mounted nowhere."""
+    """A detached file system of 2 MiB."""
     context = syscall("fsopen", b"tmpfs\0", n.FSOPEN_CLOEXEC)
     syscall("fsconfig", context, n.FSCONFIG_SET_STRING, b"size", b"2m", 0)
     syscall("fsconfig", context, n.FSCONFIG_CMD_CREATE, None, None, 0)

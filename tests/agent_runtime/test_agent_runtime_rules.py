@@ -1,4 +1,4 @@
-"""Rules of this room that the house's own tests do not know."""
+"""Architecture rules that are specific to agent_runtime."""
 
 import ast
 import json
@@ -67,7 +67,7 @@ def test_the_spawner_imports_nothing_but_the_standard_library_and_little_of_it()
 
 
 def test_the_command_line_starts_without_the_protocol() -> None:
-    # An engine starts it for each step of a container's life, and protobuf would be a fifth of what that costs.
+    # An engine starts it for each step of a container's lifecycle, and protobuf would be a fifth of that cost.
     script = "import sys, pyswarm.agent_runtime.oci.main; print('google.protobuf' in sys.modules)"
     done = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, check=True)
     assert done.stdout == "False\n"

@@ -1,4 +1,4 @@
-"""What takes up the disk of a node, as its runtime finds it there."""
+"""Disk usage of a node, as its runtime reports it."""
 
 import pytest
 from lib.runtime_host import RuntimeHost

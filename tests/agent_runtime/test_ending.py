@@ -1,4 +1,4 @@
-"""The machine goes down: containers are ended in order, whatever has become of the daemons."""
+"""Host shutdown: containers are stopped gracefully, whatever state the daemons are in."""
 
 import asyncio
 import signal

@@ -1,4 +1,4 @@
-"""The runtime notes which images are wanted, also for its successor, and makes room by what its disk says."""
+"""The image GC monitor records image use, across daemon restarts, and frees space when the disk is too full."""
 
 import asyncio
 import time
@@ -16,7 +16,7 @@ from pyswarm.proto.paths import NodePaths
 
 WEB = make_image(layer_tar(entry("web", b"web")))
 ANY_DISK = 1
-"""A mark that every disk has passed."""
+"""A threshold that every disk exceeds."""
 
 
 @dataclass

@@ -1,4 +1,4 @@
-"""What only restartable containers need: their files between two lives, and those who are attached before a start.
+"""The runs of restartable containers: their state on disk, and the reset between one run and the next.
 
-When a container may do what is the business of `life`, for them as for all others.
+`lifecycle.py` decides what is allowed in which phase, as it does for all containers.
 """

@@ -1,4 +1,4 @@
-"""Being attached to a restartable container: to the life that it has, or else to its next one."""
+"""Attach to a restartable container: to its current run, or else to its next one."""
 
 import os
 from collections.abc import AsyncIterator, Awaitable, Callable
@@ -11,7 +11,7 @@ from pyswarm.proto.v1 import runtime_pb2 as pb
 
 
 class LifelongAttachment:
-    """One who is attached. `kill` sends a signal to a container by its id."""
+    """One attached client. `kill` sends a signal to a container by its ID."""
 
     def __init__(
         self, entry: Entry, config: pb.AttachConfig, kill: Callable[[str, str], Awaitable[object]], events: Events
@@ -28,7 +28,9 @@ class LifelongAttachment:
         self._since = events.tell("attach", entry.record)
 
     async def hear(self) -> AsyncIterator[pb.ExecOutput]:
-        """Yield that it is attached, the pid once there is one, what it says, and how it ended or failed to start."""
+        """Yield the attach confirmation, the PID once it has started, its output, and its exit status or
+        start error.
+        """
         audience = self._audience
         yield pb.ExecOutput(attached=self._since)
         await audience.begun.wait()
@@ -41,7 +43,7 @@ class LifelongAttachment:
             yield pb.ExecOutput(end=pb.ExecEnd(exit_code=outcome.exit_code, error=outcome.error))
 
     async def feed(self, inputs: AsyncIterator[pb.ExecInput]) -> None:
-        """Tell the container what the caller sends; what comes before the start waits for it."""
+        """Forward the client's input to the container. Input that arrives before the start waits for it."""
         async for message in inputs:
             kind = message.WhichOneof("kind")
             if kind == "resize":

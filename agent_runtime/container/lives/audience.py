@@ -1,7 +1,7 @@
-"""Those who are attached to one life of a restartable container, from before its start to its end.
+"""The clients attached to one run of a restartable container, from before its start to its exit.
 
-They miss nothing: while one of them is behind, no more is read from the container, which then waits as it would for any
-pipe. One who has gone holds up nobody.
+Clients miss no output: while one of them lags, reading from the container pauses, and it blocks as on any full pipe. A
+disconnected client blocks nothing.
 """
 
 import asyncio
@@ -19,11 +19,11 @@ log = get_logger(__name__)
 MOST_BEHIND_BYTES = 1024 * 1024
 _READ_BYTES = 256 * 1024
 _PIECE_COST_BYTES = 128
-"""What a piece takes up besides its bytes: one may be a single byte."""
+"""Memory overhead per queued chunk, which may be as small as one byte."""
 
 
 class Audience:
-    """`begun` is set when the container runs, or never will in this life; `outcome` is how that ended, if it has."""
+    """`begun` is set once the container has started or this run has failed to; `outcome` is set when the run ends."""
 
     def __init__(self) -> None:
         self.begun = asyncio.Event()
@@ -31,9 +31,9 @@ class Audience:
         self.pid = 0
         self.outcome: Ending | None = None
         self.size: pb.TerminalSize | None = None
-        """Of its terminal, where somebody has said it before the start."""
+        """The terminal size that a client requested before the start."""
         self.stdin: int | None = None
-        """Our end of an input that can end."""
+        """The write end of a stdin that can be closed."""
         self._input_has_ended = False
         self._seats: set[Seat] = set()
         self._resume: Callable[[], None] | None = None
@@ -43,7 +43,7 @@ class Audience:
         return not self._seats
 
     def seat(self) -> "Seat":
-        """Return one who hears all from now on; the caller's to `leave`."""
+        """Subscribe to all output from now on; the caller must `unsubscribe`."""
         seat = Seat(self)
         self._seats.add(seat)
         return seat
@@ -63,15 +63,15 @@ class Audience:
         return False
 
     def go_on(self) -> None:
-        """Let the container be read again if everybody has caught up."""
+        """Resume reading from the container if all clients have caught up."""
         if self._resume is not None and all(seat.behind_bytes < MOST_BEHIND_BYTES // 2 for seat in self._seats):
             resume, self._resume = self._resume, None
             resume()
 
     def open_input(self) -> int:
-        """Return the container's end of an input that can end, which is the caller's to close.
+        """Return the container's end of a stdin that can be closed; the caller closes it.
 
-        It is a pipe without a name: who opens /dev/stdin would wait for ever at a FIFO whose writer has gone.
+        It is an anonymous pipe, because opening /dev/stdin would block forever on a FIFO whose writer has gone.
         """
         theirs, self.stdin = os.pipe2(os.O_CLOEXEC)
         os.set_blocking(self.stdin, False)
@@ -90,7 +90,7 @@ class Audience:
         self.begun.set()
 
     def end(self, outcome: Ending | None) -> None:
-        """No more will come. Without an outcome the container was removed, or the daemon stops."""
+        """End all subscriptions. No outcome means that the container was removed or the daemon is stopping."""
         self.outcome, self.has_ended, self._resume = outcome, True, None
         self.end_input()
         self.begun.set()
@@ -99,7 +99,7 @@ class Audience:
 
 
 class Seat:
-    """What one who is attached has not taken yet."""
+    """The output that one attached client has not read yet."""
 
     def __init__(self, audience: Audience) -> None:
         self._audience = audience
@@ -113,7 +113,7 @@ class Seat:
         self.news.set()
 
     async def next(self) -> tuple[str, bytes] | None:
-        """Return (stream, data) as it comes, small pieces that have waited as one; None at the end."""
+        """Return the next (stream, data), merging small queued chunks; None at the end."""
         while not self._waiting:
             if self._audience.has_ended:
                 return None
@@ -129,7 +129,7 @@ class Seat:
 
 
 class Overheard:
-    """The `output.Target` of a container with an audience, which hears all that goes to `target`."""
+    """An `output.Target` that copies everything written to `target` to the attached clients."""
 
     def __init__(self, target: Target, audience: Audience) -> None:
         self._target = target
@@ -149,7 +149,7 @@ class Overheard:
             self._target.append(data, stream, now)
             self._is_failing = False
         except OSError as error:
-            # A full disk takes nothing away from those who are attached.
+            # Attached clients still get the output when the disk is full.
             if not self._is_failing:
                 log.error("leaving a container's output out of its log", error=error)
             self._is_failing = True

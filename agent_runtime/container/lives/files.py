@@ -1,11 +1,11 @@
-"""What the directory of a restartable container holds besides `state_directory`'s files. Blocking.
+"""The additional state files of a restartable container, besides those of `state_directory.py`. Blocking.
 
-    former.json   how its last life ended, or why its last start failed
+    former.json   how its previous run ended, or why its last start failed
     network.pb    the network of its latest start
-    name          what it was renamed to
-    was-stopped   there when somebody has asked it to end in this life
+    name          its name after a rename
+    was-stopped   exists if a stop was requested during this run
 
-None of them has to be there, and one that a power cut has torn counts as missing.
+All are optional, and a file torn by a power failure counts as missing.
 """
 
 import os
@@ -32,12 +32,13 @@ _NAME = "name"
 _WAS_STOPPED = "was-stopped"
 
 _OF_A_LIFE = (PROCESS_FILE, EXIT_FILE, OOM_KILLS_FILE, OUTCOME_FILE, _WAS_STOPPED)
-"""In the order in which they go. With its outcome a container is stopped, without that and its process it is created:
-a daemon that is killed in between leaves one of the two."""
+"""In order of deletion. With its outcome a container is stopped; without outcome and process it is created. A daemon
+that is killed in between leaves one of these two states.
+"""
 
 
 def renew(folder: Path, record: Record, former: Former | None) -> None:
-    """Make a container that does not run one that is created. Raises OSError."""
+    """Reset a container that is not running to the created state. Raises OSError."""
     if former is not None and former != record.former:
         _replace(folder, _FORMER, msgspec.json.encode(former))
     for name in _OF_A_LIFE:
@@ -46,7 +47,9 @@ def renew(folder: Path, record: Record, former: Former | None) -> None:
 
 
 def make_fifos_anew(folder: Path, config: pb.ContainerConfig) -> None:
-    """Whoever was given a pipe of a former life has no say in the next one. Raises OSError."""
+    """Recreate the FIFOs, so that a process that holds one from a previous run cannot affect the next.
+    Raises OSError.
+    """
     for name in (*STREAMS, *((STDIN,) if config.open_stdin else ())):
         with suppress(FileNotFoundError):
             os.unlink(f"{folder}/{name}")
@@ -58,7 +61,7 @@ def write_network(folder: Path, network: pb.StartContainerInRequest) -> None:
 
 
 def write_name(folder: Path, name: str) -> None:
-    """Return when it is on the disk."""
+    """Write the name atomically and durably."""
     small_files.write_new(folder / f"{_NAME}.new", name.encode())
     sync([folder / f"{_NAME}.new"])
     os.rename(folder / f"{_NAME}.new", folder / _NAME)
@@ -70,7 +73,7 @@ def write_was_stopped(folder: Path) -> None:
 
 
 def sync(paths: Iterable[Path]) -> None:
-    """Return when files, and the names in directories, are on the disk. Raises OSError."""
+    """Fsync files and directories. Raises OSError."""
     for path in paths:
         descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
         try:
@@ -80,7 +83,7 @@ def sync(paths: Iterable[Path]) -> None:
 
 
 def completed(folder: Path, record: Record) -> Record:
-    """Return a record with what these files say. Raises OSError."""
+    """Return the record with the content of these files applied. Raises OSError."""
     config, former = record.config, None
     if name := _read(folder, _NAME):
         config = named(config, name.decode(errors="replace"))
@@ -102,7 +105,7 @@ def _read(folder: Path, name: str) -> bytes:
 
 def _replace(folder: Path, name: str, content: bytes) -> None:
     small_files.write_new(f"{folder}/{name}.new", content)
-    # A rename over a file has ext4 write the new one out first, which a start is not to wait for.
+    # Renaming over an existing file makes ext4 flush the new one first, which would delay the start.
     with suppress(FileNotFoundError):
         os.unlink(f"{folder}/{name}")
     os.rename(f"{folder}/{name}.new", f"{folder}/{name}")

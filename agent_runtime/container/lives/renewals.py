@@ -1,4 +1,4 @@
-"""Take a restartable container from one life to the next, on disk and then in its record. Call in its turn."""
+"""Update a restartable container between runs, first on disk and then in its record. Call with its lock held."""
 
 import asyncio
 
@@ -16,9 +16,9 @@ log = get_logger(__name__)
 
 
 async def renew(inventory: Inventory, entry: Entry, network: pb.StartContainerInRequest | None) -> None:
-    """Make a container that does not run ready for a start, in another network if one is given.
+    """Prepare a container that is not running for a start, in a new network if one is given.
 
-    Raises FailedPrecondition when the disk does not take it.
+    Raises FailedPrecondition if the disk write fails.
     """
     if entry.record.outcome is not None:
         await entry.cleaned.wait()
@@ -38,26 +38,29 @@ async def renew(inventory: Inventory, entry: Entry, network: pb.StartContainerIn
 
 
 def note_failure(inventory: Inventory, entry: Entry, outcome: Ending) -> None:
-    """A start has failed: the container is created, with the times that it had before."""
+    """Record a failed start: the container stays created, with the timestamps of its previous run."""
     record = entry.record
     before = record.former or Former(0.0, Ending(0, 0.0))
     former = Former(before.started_at, Ending(outcome.exit_code, before.outcome.finished_at, error=outcome.error))
     try:
         files.renew(entry.directory, record, former)
     except OSError as error:
-        # The next start clears away what is left, or says why it cannot.
-        log.error("cannot write down why a container did not start", container=record.id, error=error)
+        # The next start cleans up, or reports why it cannot.
+        log.error("failed to record why the container did not start", container=record.id, error=error)
     inventory.learn(entry, CouldNotStart(record.config, former))
     entry.dismiss_audience(outcome)
 
 
 async def rename(inventory: Inventory, entry: Entry, name: str) -> None:
-    """Give a container another name; its log driver has it from the next start on. Whether it is free is the caller's
-    to know. Raises InvalidArgument, FailedPrecondition."""
+    """Rename a container; its log driver uses the new name from the next start on. The caller must check that the name
+    is free. Raises InvalidArgument, FailedPrecondition.
+    """
     if not name:
         raise InvalidArgument("a container's new name is empty", remedy="Give it one.")
     if not entry.record.config.restartable:
-        raise FailedPrecondition(f"container {entry.record.id} keeps its name", remedy="Only one's own are renamed.")
+        raise FailedPrecondition(
+            f"container {entry.record.id} cannot be renamed", remedy="Only standalone containers can be renamed."
+        )
     before = container_name(entry.record.id, entry.record.config)
     if name == before:
         return
@@ -71,6 +74,6 @@ async def rename(inventory: Inventory, entry: Entry, name: str) -> None:
 
 def _refused_by_the_disk(entry: Entry, error: OSError) -> FailedPrecondition:
     return FailedPrecondition(
-        f"this node's disk does not take the change of container {entry.record.id}: {error.strerror}",
-        remedy=f"Make room, or have the disk repaired: `df -h {entry.directory}`.",
+        f"failed to write the change of container {entry.record.id} to this node's disk: {error.strerror}",
+        remedy=f"Free disk space, or repair the disk: `df -h {entry.directory}`.",
     )

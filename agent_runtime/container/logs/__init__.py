@@ -1,1 +1,1 @@
-"""What containers write: from their pipes and terminals to files or to a log outside, and read back."""
+"""Container logs: read output from pipes and terminals, store it in files or send it to a log driver, read it back."""

@@ -1,4 +1,4 @@
-"""Reach somebody who takes logs, at a host or a path."""
+"""Connect to a log collector over TCP, UDP or a Unix socket."""
 
 import asyncio
 import errno
@@ -10,7 +10,7 @@ from pyswarm.proto.codec.log_address import LogAddress
 
 
 async def connect(address: LogAddress, who: str) -> socket.socket:
-    """Return a connection; `who` is for the complaint. Raises OSError."""
+    """Return a connected socket; `collector` is its name for the error message. Raises OSError."""
     if not address.host:
         return await _connect_path(address.path, who)
     kind = socket.SOCK_STREAM if address.kind == "tcp" else socket.SOCK_DGRAM
@@ -20,7 +20,7 @@ async def connect(address: LogAddress, who: str) -> socket.socket:
 
 
 async def _connect_path(path: str, who: str) -> socket.socket:
-    """Return a connection of the kind that the other side has."""
+    """Connect to a Unix socket, as datagram or stream, whichever it is."""
     try:
         return await _connected(socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK), path, who)
     except OSError as error:

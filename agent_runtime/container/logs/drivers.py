@@ -1,4 +1,4 @@
-"""From a container's log driver to what carries it out."""
+"""Log drivers: select and configure the target for a container's output."""
 
 import asyncio
 import os
@@ -25,7 +25,7 @@ _WITHOUT_A_WISH = log_settings(LogDriver("", {}))
 
 
 class Nowhere:
-    """What a container writes with the driver `none`: read, so that it never waits, and forgotten."""
+    """The target of the driver `none`: reads the output, so that the container never blocks, and discards it."""
 
     def __init__(self) -> None:
         self.taps = Taps()
@@ -46,14 +46,14 @@ class Nowhere:
 
 
 def settings_of(config: pb.ContainerConfig) -> LogSettings:
-    """Return what the request says about its log. Raises InvalidArgument."""
+    """Return a container's log settings. Raises InvalidArgument."""
     if not config.HasField("log_driver"):
         return _WITHOUT_A_WISH
     return log_settings(LogDriver(config.log_driver.name, dict(config.log_driver.options)))
 
 
 def target_for(record: Record, directory: Path, tasks: asyncio.TaskGroup) -> ContainerLog | Relay | Nowhere:
-    """Return where the output of a container goes; `directory` is for what is kept here."""
+    """Return the target for a container's output; `directory` is used for locally stored logs."""
     settings = settings_of(record.config)
     if settings.is_readable:
         return ContainerLog(

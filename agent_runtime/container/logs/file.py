@@ -1,8 +1,8 @@
-"""Write a container's log: files of bounded size, numbered upwards, the oldest of which go.
+"""Write a container's log to size-limited, numbered files, deleting the oldest on rotation.
 
-They are never renamed, so that a reader in the middle of one is not disturbed by rotation (`reader`). What a
-container writes is moved from its pipe by the kernel: a daemon that is killed has either left it in the pipe or has it
-in the file. Only the entry in the index may be missing then, and is made up by the next daemon.
+Files are never renamed, so rotation does not disturb a reader (`reader.py`). Output is spliced from the container's
+pipe by the kernel, so if the daemon is killed, the data is either still in the pipe or in the file. Only the index
+entry may be missing then, and the next daemon recreates it.
 """
 
 import asyncio
@@ -17,10 +17,10 @@ LARGEST_PIECE_BYTES = 1024 * 1024
 
 
 class ContainerLog:
-    """The log in `directory`, of at most `most_files` files of `largest_file_bytes` (0: one without an end).
+    """The log in `directory`, of at most `most_files` files of `largest_file_bytes` (0: one unlimited file).
 
-    `close` ends those who follow it; it can still be read. `packing` owns the work of compressing full files; without
-    it they stay as they are.
+    `close` ends all followers; the log can still be read. `packing` owns the task that compresses full files; without
+    it they stay uncompressed.
     """
 
     def __init__(
@@ -77,7 +77,7 @@ class ContainerLog:
         return self._file, min(LARGEST_PIECE_BYTES, self._largest_file_bytes - self._file.size)
 
     def close(self) -> None:
-        """No more will come."""
+        """End the log and wake its followers."""
         self.is_closed = True
         if self._file is not None:
             self._file.close()
@@ -85,7 +85,7 @@ class ContainerLog:
         self._wake()
 
     def stop_packing(self) -> None:
-        """Leave full files as they are, until a later daemon fills the next one."""
+        """Stop compressing full files, until a later daemon fills the next one."""
         if self._packer is not None:
             self._packer.stop()
 
@@ -117,7 +117,7 @@ class _LogFile:
     def of(self, stream: str) -> int:
         """Return the descriptor of a stream's bytes, at their end."""
         if stream not in self._data:
-            # Not to append: the kernel moves nothing from a pipe into such a file.
+            # Not O_APPEND: splice does not work with it.
             flags = os.O_RDWR | os.O_CREAT | os.O_CLOEXEC
             self._data[stream] = os.open(path_of(self._directory, self.number, stream), flags, 0o600)
             self.size += os.lseek(self._data[stream], 0, os.SEEK_END)
@@ -136,7 +136,7 @@ class _LogFile:
         self._without_entry[stream] = 0
 
     def settle(self) -> bool:
-        """Make up entries for bytes without one; whether every byte that has an entry is there."""
+        """Add entries for bytes that have none. Return whether all bytes that have an entry exist."""
         entries = os.pread(self._index, os.fstat(self._index).st_size, 0)
         if torn := len(entries) % ENTRY.size:
             os.ftruncate(self._index, len(entries) - torn)
@@ -174,12 +174,12 @@ class _LogFile:
 
 
 def _reopened(directory: Path, number: int) -> _LogFile:
-    """Go on in the file that a former daemon wrote; one that the machine's end left damaged is left as it is."""
+    """Continue the file that a previous daemon wrote. If a host crash damaged it, leave it and start the next one."""
     file = _LogFile(directory, number, frozenset())
     try:
         is_whole = file.settle()
     except BaseException:
-        file.close()  # the disk is full: it will be tried again with each piece of output
+        file.close()  # the disk is full: this is retried with each chunk of output
         raise
     if is_whole:
         for stream in STREAMS:
@@ -204,7 +204,7 @@ def numbers(directory: Path) -> list[int]:
 
 
 def _full_files(directory: Path) -> list[Path]:
-    """Return what streams have written to files before the last, where it is not compressed; the oldest first."""
+    """Return the uncompressed stream files other than the current ones, oldest first."""
     last = max(numbers(directory), default=0)
     found = (name.partition(".") for name in os.listdir(directory))
     full = sorted((int(number), kind) for number, _, kind in found if kind in STREAMS and int(number) < last)
@@ -213,5 +213,5 @@ def _full_files(directory: Path) -> list[Path]:
 
 def _remove(directory: Path, number: int) -> None:
     written = (f"{stream}{suffix}" for stream in STREAMS for suffix in ("", SUFFIX, UNFINISHED))
-    for kind in (*written, "index"):  # the index last: what has none would never be removed
+    for kind in (*written, "index"):  # the index last: files without an index would never be removed
         path_of(directory, number, kind).unlink(missing_ok=True)

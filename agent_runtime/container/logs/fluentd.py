@@ -1,7 +1,7 @@
-"""Lines for fluentd or Fluent Bit: the event (pure), and the connection that it goes through.
+"""The fluentd log driver, for fluentd and Fluent Bit: event encoding (pure) and the connection.
 
-The record is that of Docker's driver (moby daemon/logger/fluentd), the form the message mode of the Forward protocol:
-tag, time and record as MessagePack.
+The record is that of Docker's driver (moby daemon/logger/fluentd), sent in the Forward protocol's message mode: tag,
+time and record as MessagePack.
 """
 
 import asyncio
@@ -29,7 +29,7 @@ def fluentd_event(line: Line, fields: Mapping[str, str], *, tag: str, has_sub_se
 
 
 class FluentdSink:
-    """A fluentd as `relay` sends to it."""
+    """The `relay.Sink` for fluentd."""
 
     def __init__(self, settings: LogSettings, tag: str, fields: Mapping[str, str]) -> None:
         self._settings = settings
@@ -38,7 +38,7 @@ class FluentdSink:
         self._socket: socket.socket | None = None
 
     async def open(self) -> None:
-        assert self._settings.address is not None, "there is a usual one"
+        assert self._settings.address is not None, "the driver has a default address"
         self._socket = await connect(self._settings.address, "fluentd")
 
     async def send(self, lines: Sequence[Line]) -> None:

@@ -1,13 +1,13 @@
-"""How a container's log lies on disk, and how lines are made of it. Pure.
+"""The on-disk format of a container's log, and splitting it into lines. Pure.
 
-    000001.stdout    what the container wrote, byte for byte
+    000001.stdout    the container's output, byte for byte
     000001.stderr
-    000001.index     an entry for each piece of it, in the order they were read: when, of which stream, how long
+    000001.index     one entry per chunk, in the order they were read: timestamp, stream, length
 
-Full files of streams may be compressed (`packed`): `000001.stdout.gz`.
+Full stream files may be compressed (`packed.py`): `000001.stdout.gz`.
 
-Nothing is looked at when it is written: the kernel moves it from the container's pipe into the file, and an entry of 16
-bytes follows. Lines are cut by whoever reads. Bytes without an entry are those of a daemon that was killed in between.
+Output is not parsed when it is written: the kernel splices it from the container's pipe into the file, and a 16-byte
+entry follows. Readers split it into lines. Bytes have no entry if the daemon was killed between the two steps.
 """
 
 import struct
@@ -18,7 +18,7 @@ from typing import NamedTuple
 STREAMS = ("stdout", "stderr")
 STDIN = "stdin"
 LONGEST_LINE_BYTES = 1024 * 1024
-"""Longer lines come in pieces: nobody shall have to hold what has no end."""
+"""Longer lines are split, so that readers need bounded memory."""
 
 ENTRY = struct.Struct("<dIHH")
 _CONTINUES = 1
@@ -37,7 +37,7 @@ class Piece(NamedTuple):
 
 
 def decode(entries: bytes) -> list[Piece]:
-    """Return the pieces of an index; what a crash tore at its end, or an entry of no stream, is left out."""
+    """Return the chunks of an index, ignoring a torn last entry and entries with an invalid stream."""
     whole = memoryview(entries)[: len(entries) // ENTRY.size * ENTRY.size]
     return [
         Piece(timestamp, length, STREAMS[stream], bool(flags & _CONTINUES))
@@ -47,14 +47,14 @@ def decode(entries: bytes) -> list[Piece]:
 
 
 def lengths(entries: bytes) -> dict[str, int]:
-    """Return how many bytes of each stream whole entries are for: a tenth of the work to decode them."""
+    """Return the total bytes per stream of complete entries, at a tenth of the cost of decoding them."""
     view = memoryview(entries)
     of_pieces, streams = view.cast("I")[2::4], view.cast("H")[6::8]
     return {stream: sum(compress(of_pieces, map(number.__eq__, streams))) for number, stream in enumerate(STREAMS)}
 
 
 def latest(entries: bytes) -> float:
-    """Return the latest moment that whole entries, one at least, tell of."""
+    """Return the latest timestamp in one or more complete entries."""
     return max(memoryview(entries).cast("d")[::2])
 
 
@@ -64,8 +64,9 @@ def newlines(data: bytes) -> int:
 
 
 class Line(NamedTuple):
-    """What was written to a stream at one moment (seconds since the epoch): a whole line, or several with newlines
-    between them; `data` ends without one. The moment is that of a line's beginning."""
+    """One line of a stream, or several with the same timestamp joined by newlines; `data` has no trailing newline.
+    `timestamp` is that of the line's first byte, in seconds since the epoch.
+    """
 
     timestamp: float
     stream: str
@@ -89,13 +90,13 @@ class Line(NamedTuple):
 
 
 class Unfinished(Line):
-    """A single line after which there was no newline: the last words, or a part of one that is too long."""
+    """A single line without a terminating newline: the end of the output, or part of a line that is too long."""
 
     __slots__ = ()
 
 
 class _Begun:
-    """A line without its end: what there is of it, or that nothing of it is wanted."""
+    """A line whose end has not been read yet: its parts so far, or a flag that it is being skipped."""
 
     __slots__ = ("is_skipped", "length", "parts", "timestamp")
 
@@ -112,17 +113,17 @@ class _Begun:
 
 
 class LineCutter:
-    """Cuts what each stream said into lines. Of a line whose beginning is not there, nothing is told."""
+    """Splits each stream's output into lines. A line whose beginning is missing is dropped."""
 
     def __init__(self, longest_line_bytes: int = LONGEST_LINE_BYTES) -> None:
         self._longest = longest_line_bytes
         self._begun: dict[str, _Begun] = {}
         self.lost = 0
-        """How many lines have ended whose beginning was not there."""
+        """How many lines were dropped because their beginning was missing."""
 
     @property
     def is_skipping(self) -> bool:
-        """Whether one of them has not ended yet."""
+        """Whether a line that is being skipped has not ended yet."""
         return any(begun.is_skipped for begun in self._begun.values())
 
     def skip_to_next_line(self, stream: str) -> None:
@@ -130,11 +131,11 @@ class LineCutter:
         self._begun[stream] = _Begun(0.0, is_skipped=True)
 
     def forget(self) -> None:
-        """What comes next does not go on from what came before."""
+        """Discard partial lines, because the next data does not continue them."""
         self._begun.clear()
 
     def cut(self, piece: Piece, data: bytes) -> list[Line]:
-        """Return the lines that `data`, of this piece, ends."""
+        """Return the lines that are completed by `data`, which belongs to `chunk`."""
         if piece.continues and piece.stream not in self._begun:
             self.skip_to_next_line(piece.stream)
         found: list[Line] = []
@@ -163,7 +164,7 @@ class LineCutter:
             rest.add(data[end + 1 :])
 
     def _tell_long(self, begun: _Begun, piece: Piece, found: list[Line]) -> None:
-        """Tell what is more than the longest line may have."""
+        """Emit the first part of a line that exceeds the maximum length."""
         if begun.length > self._longest:
             data = b"".join(begun.parts)
             found.append(Unfinished(begun.timestamp, piece.stream, data[: self._longest]))

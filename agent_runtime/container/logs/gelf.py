@@ -1,7 +1,7 @@
-"""Lines for Graylog and whoever else takes GELF: the message (pure), and how it is sent.
+"""The GELF log driver, for Graylog and others: message encoding (pure) and the connection.
 
-The fields are those of Docker's driver (moby daemon/logger/gelf), the form that of the GELF specification: over TCP
-each message ends with a zero byte, over UDP it is compressed, and cut into numbered pieces where it is long.
+The fields are those of Docker's driver (moby daemon/logger/gelf), and the framing is the GELF specification's: over TCP
+each message ends with a zero byte; over UDP it is compressed, and split into numbered chunks if it is long.
 """
 
 import asyncio
@@ -19,7 +19,7 @@ from pyswarm.proto.codec.log_settings import LogSettings
 _LEVEL = {"stdout": 6, "stderr": 3}  # as in a syslog: informational, error
 _MAGIC = b"\x1e\x0f"
 _PIECE_BYTES = (1420 - 12, 8192 - 12)
-"""What a packet carries anywhere on the way, and what a server takes at most, without a piece's head."""
+"""Chunk payload sizes: one that fits any path's MTU, and the most that a server accepts."""
 _PIECES_MAX = 128
 
 
@@ -52,7 +52,7 @@ def packets(message: bytes, settings: LogSettings, id: bytes) -> Iterator[bytes]
 
 
 class GelfSink:
-    """A GELF input as `relay` sends to it."""
+    """The `relay.Sink` for a GELF input."""
 
     def __init__(self, settings: LogSettings, fields: Mapping[str, object]) -> None:
         self._settings = settings
@@ -67,7 +67,7 @@ class GelfSink:
     async def send(self, lines: Sequence[Line]) -> None:
         assert self._socket is not None, "it was opened"
         loop = asyncio.get_running_loop()
-        # Who takes GELF refuses a message without text.
+        # GELF servers reject a message without text.
         messages = [gelf_message(line, self._fields, host=self._host) for line in lines if line.data]
         if self._socket.type == socket.SOCK_STREAM:
             await loop.sock_sendall(self._socket, b"".join(message + b"\0" for message in messages))

@@ -1,4 +1,4 @@
-"""Lines for systemd's journal, by its native protocol: one datagram of fields for each line."""
+"""The journald log driver, using the journal's native protocol: one datagram of fields per line."""
 
 import asyncio
 import errno
@@ -54,7 +54,7 @@ async def _send_in_file(connection: socket.socket, entry: bytes) -> None:
 
 
 def _sealed_file(entry: bytes) -> int:
-    """Return a file in memory that nobody can change any more, as the journal wants it."""
+    """Return a sealed memfd with the entry, as the journal requires."""
     file = os.memfd_create("journal-entry", os.MFD_CLOEXEC | os.MFD_ALLOW_SEALING)
     try:
         with open(file, "wb", closefd=False) as whole:
@@ -77,7 +77,7 @@ async def _writable(connection: socket.socket) -> None:
 
 
 class JournalSink:
-    """The journal as `log_relay` sends to it. `fields` come with every line."""
+    """The `relay.Sink` for the journal. `fields` are sent with every line."""
 
     def __init__(self, fields: Mapping[str, str], path: str = JOURNAL_SOCKET) -> None:
         self._fields = fields

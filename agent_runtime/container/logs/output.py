@@ -1,7 +1,7 @@
-"""Read a container's output from its FIFOs and hand it to where it goes.
+"""Read a container's output from its FIFOs and pass it to its log target.
 
-The FIFOs have names, and the container holds both ends of them open: when daemon and spawner are gone it is neither
-killed by SIGPIPE nor stopped for good, since whoever comes next opens them again and reads on.
+The FIFOs are named, and the container holds both ends open. If daemon and spawner are gone, it is therefore neither
+killed by SIGPIPE nor blocked forever: the next daemon reopens them and continues reading.
 """
 
 import asyncio
@@ -21,12 +21,12 @@ from pyswarm.proto.log import get_logger
 log = get_logger(__name__)
 
 _PIPE_BYTES = 1024 * 1024
-"""What a pipe holds: a container that writes faster than we read then waits less often."""
+"""Pipe capacity. With a large one, a container that writes faster than we read blocks less often."""
 _F_SETPIPE_SZ = 1031
 
 
 class Target(Protocol):
-    """Where output goes: files (`file`) or somebody else (`relay`)."""
+    """The destination of output: local files (`file.py`) or a log collector (`relay.py`)."""
 
     def take(self, pipe: int, stream: str, now: float, /) -> int:
         """Take what is in a pipe; return how many bytes. Raises BlockingIOError when there is nothing.
@@ -38,17 +38,17 @@ class Target(Protocol):
         """Take what was read from a terminal. Raises OSError when it cannot be kept."""
 
     def wants_more(self, when_it_does: Callable[[], None], /) -> bool:
-        """Whether more may be taken; if not, `when_it_does` is called once it may."""
+        """Whether more output can be accepted. If not, `resume` is called once it can."""
 
     def close(self) -> None:
-        """No more will come."""
+        """End the output."""
 
 
 class Pump(Protocol):
     """Moves what a container writes to its target while the loop runs, and the rest at its end."""
 
     async def drain(self) -> None:
-        """The container has ended: wait until its last words can be read."""
+        """After the container's exit, wait until its last output can be read."""
 
     def finish(self) -> None:
         """Read what is left and close. Call when no process of the container is left."""
@@ -68,7 +68,7 @@ class PipePump:
         self._widened: set[int] = set()
         self._failing = False
         for stream in STREAMS:
-            # Both ways, so that our own descriptor never sees an end while nobody has the other side open.
+            # O_RDWR, so that this descriptor never reads EOF while no writer has the FIFO open.
             descriptor = os.open(f"{directory}/{stream}", os.O_RDWR | os.O_NONBLOCK | os.O_CLOEXEC)
             self._open[descriptor] = stream
         self._resume()
@@ -84,7 +84,7 @@ class PipePump:
     def _read(self, descriptor: int) -> None:
         if descriptor not in self._widened:  # many never write anything
             self._widened.add(descriptor)
-            with suppress(PermissionError):  # the machine's limit on pipes is reached: the usual size will do
+            with suppress(PermissionError):  # the host's pipe limit is reached: the default size will do
                 fcntl.fcntl(descriptor, _F_SETPIPE_SZ, _PIPE_BYTES)
         self._take(descriptor)
         if not self._target.wants_more(self._resume):
@@ -99,7 +99,7 @@ class PipePump:
         except BlockingIOError:
             return 0
         except OSError as error:
-            # A full disk must not stop the container: what cannot be kept is dropped, and said once.
+            # A full disk must not block the container: drop the output, and log that once.
             if not self._failing:
                 log.error("dropping a container's output", error=error)
             self._failing = True
@@ -114,7 +114,7 @@ class PipePump:
     def finish(self) -> None:
         self._pause()
         for descriptor in list(self._open):
-            # No more than there is now: somebody in another container may have been given the pipe, and write on.
+            # Read only what is there now: a process in another container may hold the pipe and keep writing.
             left = _waiting_bytes(descriptor)
             while left > 0 and (taken := self._take(descriptor)):
                 left -= taken

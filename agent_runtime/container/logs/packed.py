@@ -1,7 +1,7 @@
-"""Full files of a log, compressed: `000001.stdout` becomes `000001.stdout.gz`.
+"""Compress full log files: `000001.stdout` becomes `000001.stdout.gz`.
 
-Such a file is one for gzip and its kin (`zcat`), and made of members of `BLOCK_BYTES` each, whose headers say how long
-they are: who reads a line at its end need not unpack all that is before it.
+The result is a standard gzip file (`zcat` reads it), made of members of `BLOCK_BYTES` each. Their headers hold their
+lengths, so a reader can seek to a line near the end without decompressing everything before it.
 """
 
 import asyncio
@@ -40,7 +40,7 @@ def pack_block(data: bytes) -> bytes:
 
 
 class Plain:
-    """The bytes of a stream in a file that is open; `descriptor` is closed with it."""
+    """Random access to an uncompressed stream file. Owns `descriptor`."""
 
     def __init__(self, descriptor: int) -> None:
         self._descriptor = descriptor
@@ -49,7 +49,7 @@ class Plain:
         return os.pread(self._descriptor, length, offset)
 
     def twin(self) -> "Plain":
-        """Return another one of the same file, which is the caller's to close."""
+        """Return another reader of the same file; the caller closes it."""
         return type(self)(os.dup(self._descriptor))
 
     def close(self) -> None:
@@ -57,14 +57,14 @@ class Plain:
 
 
 class Packed(Plain):
-    """The same of a compressed one."""
+    """Random access to a compressed stream file."""
 
     def __init__(self, descriptor: int) -> None:
         super().__init__(descriptor)
         self._begins = [0]
-        """Where the members begin, as far as was looked."""
+        """Offsets of the members found so far."""
         self._last = -1, b""
-        """The block that was read last: one reads on in it."""
+        """The last block read, cached for sequential reads."""
 
     def read(self, length: int, offset: int) -> bytes:
         """Raises OSError when the disk has damaged it."""
@@ -105,14 +105,15 @@ def opened(path: Path) -> Plain:
     try:
         return Plain(os.open(path, flags))
     except FileNotFoundError:
-        # The one appears before the other goes.
+        # The compressed file is in place before the plain one is deleted.
         return Packed(os.open(f"{path}{SUFFIX}", flags))
 
 
 class Packer:
-    """Compresses what is full of one log, a file after the other. `tasks` owns the work.
+    """Compresses the full files of one log, one at a time. `tasks` owns the work.
 
-    `full`: the files that nobody writes to any more. What a killed daemon has left is done with the next full file.
+    `full` returns the files that are no longer written. Files left by a killed daemon are compressed after the next
+    rotation.
     """
 
     def __init__(self, full: Callable[[], list[Path]], tasks: asyncio.TaskGroup) -> None:
@@ -137,7 +138,7 @@ class Packer:
         except FileNotFoundError:
             return  # the container was removed
         except OSError as error:
-            log.warning("a container's log stays as it is, not compressed", reason=str(error))
+            log.warning("failed to compress a container's log file", reason=str(error))
 
     async def _pack(self, path: Path) -> None:
         aside = Path(f"{path}{UNFINISHED}")
@@ -155,7 +156,7 @@ class Packer:
 
 
 def _written(path: Path, aside: Path) -> Generator[int]:
-    """Compress a file to another, which is on the disk in the end; yield after each block."""
+    """Compress a file into `temporary` and fsync it, yielding after each block."""
     with path.open("rb") as source, aside.open("wb") as target:
         while data := source.read(BLOCK_BYTES):
             yield target.write(pack_block(data))

@@ -1,7 +1,7 @@
-"""Read a container's log: from its beginning, its last lines or a moment on, and as it grows.
+"""Read a container's log: from the beginning, the last lines or a timestamp, and follow it as it grows.
 
-Any number of readers beside the one writer. They keep nothing in memory but their place and the line they are in, and
-hold open the files they are in: rotation takes nothing away from them before they go on to the oldest that is left.
+Any number of readers can run beside the one writer. A reader holds only its position and the current line in memory. It
+keeps its current files open, so it can finish them after a rotation, and then continues with the oldest that is left.
 """
 
 import asyncio
@@ -28,11 +28,11 @@ from pyswarm.agent_runtime.container.logs.packed import Plain, opened
 _READ_BYTES = 64 * 1024
 _ENTRIES_BYTES = 4096 * ENTRY.size
 _BATCH_BYTES = 1024 * 1024
-"""What travels together: on a busy machine each hop waits for its turn once for each message."""
+"""Size of one batch. On a busy host, every message waits for the CPU at each hop."""
 _PIECE_COST_BYTES = 2048
-"""What could be read in the time that a piece takes besides."""
+"""The per-chunk overhead, as the bytes that could be read in the same time."""
 _TURN_BYTES = 8 * 1024 * 1024
-"""How much is looked through until others have their turn."""
+"""How much is scanned before yielding to the event loop."""
 
 
 async def read_log(
@@ -82,7 +82,7 @@ async def read_log(
 
 
 async def _go_to_tail(place: "Place", tail: int, since: float, until: float, *, with_unfinished: bool) -> int:
-    """Go to a place that the last `tail` lines come after, and return how many do."""
+    """Move the cursor to somewhere before the last `tail` lines, and return how many lines follow it."""
     least = tail
     while True:
         await place.go_to_last(least, until=until)
@@ -93,10 +93,11 @@ async def _go_to_tail(place: "Place", tail: int, since: float, until: float, *, 
 
 
 async def _count(place: "Place", tail: int, since: float, until: float, *, with_unfinished: bool) -> tuple[int, bool]:
-    """Return how many lines there are from a place to the present end, and whether the last `tail` are whole.
+    """Return the number of lines from the cursor to the current end, and whether the last `tail` of them are complete.
 
-    One goes there twice, and holds none of them. A line that had begun before the place may be one of the last: the
-    other stream has said much meanwhile."""
+    The log is read twice rather than buffered. A line that began before the cursor may still be among the last ones, if
+    the other stream wrote a lot in the meantime.
+    """
     scout, wanted, past = place.twin(), _Wanted(since, until), _Wanted(0.0, until)
     cutter, count, seen, uncertain = scout.cutter(), 0, 0, 0
     size, joined = 0, not since and not until
@@ -136,7 +137,7 @@ def _read_batch(place: "Place", cutter: LineCutter, wanted: "_Wanted", *, joined
 
 
 class _Wanted:
-    """Which lines are to be told."""
+    """Selects the lines to return."""
 
     def __init__(self, since: float, until: float) -> None:
         self._since = since
@@ -171,7 +172,7 @@ class _Wanted:
 
 
 class LogListener:
-    """Hears what is written to a log from now on, or all of it (`taps.Listener`)."""
+    """A `taps.Listener` that reads what is written to a log from now on, or from its start."""
 
     def __init__(self, log: ContainerLog, *, from_start: bool = False) -> None:
         self._log = log
@@ -208,7 +209,7 @@ async def _news(more: asyncio.Event, deadline: float | None) -> bool:
 
 
 class Place:
-    """A place in a log: a file, the next entry of its index, and how far each stream was read."""
+    """A position in a log: a file, the next entry of its index, and the offset in each stream."""
 
     def __init__(self, log: ContainerLog) -> None:
         self._log = log
@@ -221,14 +222,15 @@ class Place:
         self._was_overtaken = False
 
     def was_overtaken(self) -> bool:
-        """Whether files were rotated away, since the last call, that were not read."""
+        """Whether unread files were deleted by rotation since the last call."""
         overtaken, self._was_overtaken = self._was_overtaken, False
         return overtaken
 
     def read(self, *, joined: bool = False) -> tuple[Piece, bytes] | None:
-        """Return the next bytes and the piece they are of; None at the present end.
+        """Return the next bytes and their chunk; None at the current end.
 
-        `joined`: those of several small pieces, if they follow one another, with the time of the first."""
+        `joined`: merge consecutive small chunks, with the timestamp of the first.
+        """
         while self._pieces or self._read_entries() or self._open_next():
             if not self._pieces:
                 continue
@@ -255,11 +257,11 @@ class Place:
 
     @property
     def is_first(self) -> bool:
-        """Whether nothing is kept of what was before."""
+        """Whether the cursor is at the oldest retained data."""
         return self._number <= min(numbers(self._log.directory), default=0) and not any(self._offsets.values())
 
     def twin(self) -> "Place":
-        """Return another one of the same place, which is the caller's to close."""
+        """Return another cursor at the same position; the caller closes it."""
         twin = Place(self._log)
         twin._number, twin._next_entry = self._number, self._next_entry
         twin._index = None if self._index is None else os.dup(self._index)
@@ -268,7 +270,7 @@ class Place:
         return twin
 
     def cutter(self) -> LineCutter:
-        """Return one for what comes next, which begins with the next whole line of each stream."""
+        """Return a splitter for the following data, which starts at the next complete line of each stream."""
         cutter = LineCutter()
         for stream, offset in self._offsets.items():
             if offset and self._of(stream).read(1, offset - 1) != b"\n":
@@ -288,7 +290,7 @@ class Place:
                 await asyncio.sleep(0)
             for place, length in reversed(places):
                 entries = self._entries(place, length)
-                # Whether the place is in there at all: a tail of a few lines is found piece by piece, from the end.
+                # Skip these entries in bulk if the position is not among them. A short tail is found chunk by chunk.
                 if wanted > length // ENTRY.size and (not until or latest(entries) < until):
                     of_streams = lengths(entries)
                     found = await self._count_before(of_streams)
@@ -314,7 +316,7 @@ class Place:
             self._start_at([], 0)
 
     async def go_to_time(self, since: float) -> None:
-        """Go to the first piece that is not older."""
+        """Move to the first chunk that is not older than `since`."""
         for number in numbers(self._log.directory):
             if not self._enter(number):
                 continue
@@ -331,12 +333,12 @@ class Place:
             self._start_at([], self._next_entry)
 
     def _start_at(self, pieces: Iterable[Piece], next_entry: int) -> None:
-        """Go on with these pieces, which begin at the present offsets, and the entries that follow them."""
+        """Continue with these chunks, which begin at the current offsets, and then with the following entries."""
         self._pieces = deque(pieces)
         self._next_entry = next_entry
 
     async def _count_before(self, of_streams: Mapping[str, int]) -> int:
-        """Return how many lines end in the last so many bytes of each stream before this place."""
+        """Return how many lines end in the given number of bytes of each stream before the cursor."""
         found = 0
         for stream, length in of_streams.items():
             begins = self._offsets[stream] - length
@@ -375,7 +377,7 @@ class Place:
     def _open_next(self) -> bool:
         """Go on to the oldest file after the present one, if there is one: the writer never returns to a former."""
         for number in numbers(self._log.directory):
-            # The writer may have added to the present file after our last look and before it went on.
+            # The writer may have appended to the current file between our last read and its rotation.
             if number > self._number:
                 if self._read_entries():
                     return True
@@ -396,8 +398,8 @@ class Place:
         self._offsets = dict.fromkeys(STREAMS, 0)
         self._pieces.clear()
         for stream in STREAMS:
-            with suppress(FileNotFoundError):  # it has said nothing yet
-                # Now: it may be rotated away.
+            with suppress(FileNotFoundError):  # this stream has no output yet
+                # Open it now, before rotation can delete it.
                 self._data[stream] = opened(path_of(self._log.directory, number, stream))
         return True
 

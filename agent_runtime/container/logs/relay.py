@@ -1,8 +1,9 @@
-"""Hand a container's lines on to a log outside: a syslog, the journal, Graylog, fluentd. Nothing is kept here.
+"""Relay a container's lines to an external log collector: syslog, journald, GELF or fluentd. Nothing is stored locally.
 
-Blocking, as Docker's default: when the other side does not take them, no more is read, and in the end the container
-waits. Non-blocking: lines wait in a buffer of a given size, and what does not fit is dropped and counted. When the
-other side is gone, lines are dropped too, and it is called again after a second; where it may be absent, they wait.
+In blocking mode, Docker's default, reading pauses while the collector does not accept lines, and eventually the
+container blocks. In non-blocking mode, lines wait in a bounded buffer, and those that do not fit are dropped and
+counted. If the collector is unreachable, lines are dropped too and it is retried after a second; if the settings allow
+it to be absent, they wait instead.
 """
 
 import asyncio
@@ -19,9 +20,9 @@ from pyswarm.proto.log import get_logger
 log = get_logger(__name__)
 
 FLUSH_SECONDS = 3.0
-"""How long what was read is still tried to be handed on after the container, or we, have ended."""
+"""How long buffered lines are still sent after the container has exited or the daemon is stopping."""
 REOPEN_SECONDS = 1.0
-"""Between two calls of somebody who does not answer."""
+"""Delay between attempts to reconnect to the collector."""
 _READ_BYTES = 64 * 1024
 _BLOCKING_BUFFER_BYTES = 256 * 1024
 _MOST_LINES = 256
@@ -29,7 +30,7 @@ _LINE_OVERHEAD_BYTES = 64
 
 
 class Sink(Protocol):
-    """Somebody who takes lines. Every method may raise OSError."""
+    """A connection to a log collector. Every method may raise OSError."""
 
     async def open(self) -> None: ...
 
@@ -63,14 +64,16 @@ class Relay:
         self._task: asyncio.Task[None] | None = None
 
     async def open(self) -> None:
-        """Call the other side before the container starts. Raises OSError, unless it may be absent."""
+        """Connect to the collector before the container starts. Raises OSError, unless it may be absent."""
         try:
             await self._sink.open()
             self._is_open = True
         except OSError as error:
             if not self._may_be_absent:
                 raise
-            log.warning("a container's log waits for who takes it", container=self._container_id, reason=str(error))
+            log.warning(
+                "log collector is unreachable; buffering lines", container=self._container_id, reason=str(error)
+            )
 
     def begin(self) -> None:
         """Start sending, unless that was done."""
@@ -90,7 +93,7 @@ class Relay:
         for line in (one for several in lines for one in several.each()):
             cost = len(line.data) + _LINE_OVERHEAD_BYTES
             if not self._is_blocking and self._lines and self._size + cost > self._buffer_bytes:
-                self._drop(1, "nobody takes it as fast as it comes")
+                self._drop(1, "the collector is too slow and the buffer is full")
                 continue
             self._lines.append(line)
             self._size += cost
@@ -129,7 +132,7 @@ class Relay:
                     async with asyncio.timeout(FLUSH_SECONDS if self._ended else None) as self._patience:
                         await self._send([self._lines[at] for at in range(min(_MOST_LINES, len(self._lines)))])
                 except TimeoutError:
-                    self._drop(len(self._lines), "it was not taken before the end")
+                    self._drop(len(self._lines), "timed out flushing the remaining lines")
                     return
                 finally:
                     self._patience = None
@@ -145,7 +148,7 @@ class Relay:
         try:
             if not self._is_open:
                 if now() < self._try_again_at:
-                    raise ConnectionError("nobody takes it")
+                    raise ConnectionError("the collector is unreachable")
                 await self._sink.open()
                 self._is_open = True
             await self._sink.send(lines)

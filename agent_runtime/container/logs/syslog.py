@@ -1,4 +1,4 @@
-"""Lines for a syslog: the formats that Docker offers (pure), and the socket they go through."""
+"""The syslog log driver: the formats that Docker offers (pure), and the connection."""
 
 import asyncio
 import errno
@@ -13,12 +13,12 @@ from pyswarm.proto.codec.log_address import SYSLOG_SOCKETS, LogAddress
 from pyswarm.proto.codec.log_settings import LogSettings
 
 PIECE_BYTES = 16 * 1024
-"""Of a line that no datagram can hold (over UDP 64 KiB); as long as those of Docker."""
+"""A line too long for one datagram (64 KiB over UDP) is split into chunks of this size, the same as Docker's."""
 _SEVERITY = {"stdout": 6, "stderr": 3}  # informational, error
 
 
 def syslog_message(line: Line, settings: LogSettings, *, tag: str, host: str, pid: int) -> bytes:
-    """Return one message in the wanted format; without one, as programs of the machine itself write them."""
+    """Return one message in the configured format; by default, in the format that local programs use."""
     priority = settings.facility * 8 + _SEVERITY[line.stream]
     moment = datetime.fromtimestamp(line.timestamp, UTC)
     if settings.format.startswith("rfc5424"):
@@ -26,16 +26,16 @@ def syslog_message(line: Line, settings: LogSettings, *, tag: str, host: str, pi
         when = moment.isoformat(timespec=precision).replace("+00:00", "Z")
         head = f"<{priority}>1 {when} {host} {tag} {pid} {tag} - "
     else:
-        moment = moment.astimezone()  # who reads it is told of no zone, and takes it for the time here (RFC 3164)
+        moment = moment.astimezone()  # RFC 3164 has no time zone, so readers assume local time
         when = f"{moment:%b} {moment.day:2d} {moment:%H:%M:%S}"
-        # A machine's own syslog knows its name; another one has to be told.
+        # The local syslog knows the host name; a remote one needs it in the message.
         name = f"{host} " if settings.format or (settings.address and settings.address.host) else ""
         head = f"<{priority}>{when} {name}{tag}[{pid}]: "
     return head.encode() + line.data
 
 
 class SyslogSink:
-    """A syslog as `log_relay` sends to it: the wanted address, or the machine's own."""
+    """The `relay.Sink` for syslog, at the configured address or on the local socket."""
 
     def __init__(self, settings: LogSettings, tag: str) -> None:
         self._settings = settings

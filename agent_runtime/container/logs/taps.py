@@ -1,7 +1,6 @@
-"""Let those who are attached hear what a container says that is kept nowhere here.
+"""Taps: copy a container's output to attached clients when its log driver stores nothing locally.
 
-What one of them has not taken yet waits for it up to a bound, and what comes beyond that it misses: nobody who listens
-slowly, or not at all, holds up the container.
+Each client has a bounded buffer and misses what does not fit, so a slow client never blocks the container.
 """
 
 import asyncio
@@ -12,7 +11,7 @@ MOST_WAITING_BYTES = 1024 * 1024
 
 
 class Listener(Protocol):
-    """One who hears a container from the moment he was made."""
+    """Receives a container's output from the time it is created."""
 
     async def next(self) -> tuple[str, bytes] | None:
         """Return (stream, data) as it comes; None at the end."""
@@ -30,7 +29,7 @@ class Taps:
             tap.put(stream, data)
 
     def close(self) -> None:
-        """No more will come."""
+        """End all taps."""
         self._is_closed = True
         for tap in self._open:
             tap.end()
@@ -44,7 +43,9 @@ class Taps:
 
 
 class Tap:
-    """The `Listener` of output that goes past. `others`: those who listen, itself among them until it is closed."""
+    """A `Listener` for output that is not stored. `others`: the set of open taps, which includes it until
+    it is closed.
+    """
 
     def __init__(self, others: "set[Tap]") -> None:
         self._others = others

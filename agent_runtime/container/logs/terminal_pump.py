@@ -1,7 +1,7 @@
-"""Read a container's terminal and hand what it says to where its output goes.
+"""Read a container's terminal and pass the output to its log target.
 
-Our end of the terminal is with the spawner, too: it gives it to the next daemon, and while there is none the container
-waits in the end, as with a pipe. When daemon and spawner are gone, so is the terminal, and the container gets SIGHUP.
+The spawner also holds the terminal's master and passes it to the next daemon. While no daemon runs, the container
+eventually blocks, as on a pipe. If daemon and spawner are both gone, the terminal closes and the container gets SIGHUP.
 """
 
 import asyncio
@@ -19,9 +19,9 @@ log = get_logger(__name__)
 
 _READ_BYTES = 64 * 1024
 _MOST_WAITING_BYTES = 128 * 1024
-"""More than the kernel keeps of what was written to a terminal."""
+"""More than the kernel buffers for a terminal."""
 _LAST_WORDS_SECONDS = 1.0
-"""A terminal hands on what was written last only after its writers have gone."""
+"""A terminal may deliver its last output only after its writers have exited."""
 
 
 class TerminalPump:
@@ -54,7 +54,7 @@ class TerminalPump:
         except OSError as error:
             if error.errno != errno.EIO:
                 raise
-            self._ended.set()  # nobody has the other end open any more
+            self._ended.set()  # no process has the slave open any more
             return 0
         try:
             self._target.append(data, "stdout", self._clock.now())
@@ -76,11 +76,11 @@ class TerminalPump:
             async with asyncio.timeout(_LAST_WORDS_SECONDS):
                 await self._ended.wait()
         except TimeoutError:
-            pass  # somebody has kept the other end open: what was said so far has to do
+            pass  # another process still holds the slave: settle for the output so far
 
     def finish(self) -> None:
         self._loop.remove_reader(self._master)
-        # Somebody in another container may have been given the terminal, and write on.
+        # A process in another container may hold the terminal and keep writing.
         left = _MOST_WAITING_BYTES if self._is_open else 0
         while left > 0 and (taken := self._take()):
             left -= taken

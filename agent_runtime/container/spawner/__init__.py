@@ -1,1 +1,1 @@
-"""The process that is the containers' parent, and the daemon's side of it."""
+"""The spawner, which is the parent process of all containers, and the daemon's client for it."""

@@ -1,7 +1,7 @@
-"""The daemon's side of the spawner: find the one that lives or start one, hand it programs, hear what happens.
+"""The daemon's client for the spawner: connect to it or start it, send it start programs, and receive its events.
 
-The daemon never forks: a spawner is started with posix_spawn and outlives us. A spawner that dies leaves its
-containers running without a parent; whoever uses this client hears of it through `on_lost`.
+The daemon never forks: the spawner is started with posix_spawn and outlives the daemon. If it dies, its containers keep
+running without a parent, and `on_lost` is called.
 """
 
 import asyncio
@@ -33,16 +33,16 @@ log = get_logger(__name__)
 
 _HELLO_SECONDS = 15.0
 _LONGEST_SECONDS = 60.0
-"""After which it is certain that a message has met nobody."""
+"""After this long, a message is certain to have gone unanswered."""
 _FIRST_FREE_DESCRIPTOR = 10
 _encode, _decode = msgspec.json.Encoder().encode, msgspec.json.Decoder().decode
 
 
 class Gate:
-    """Where a container waits that the spawner holds: we start it without asking the spawner.
+    """The gate at which a held container waits. The daemon opens it directly, without a request to the spawner.
 
-    `record` is its process.json, which nobody sees yet; `owned`, the containers of that very spawner; `gates` has it
-    by its id until it is closed.
+    `record` is its process.json, not yet published; `owned` is the set of containers of the spawner that holds it;
+    `gates` contains it under its ID until it is closed.
     """
 
     def __init__(
@@ -55,7 +55,7 @@ class Gate:
         report: int,
     ) -> None:
         self.written_off = asyncio.Event()
-        """The spawner has written down that it failed, or is gone itself."""
+        """Set once the spawner has recorded the failed start, or has died."""
         self.record = record
         self.process = ProcessId(record["pid"], record["start_ticks"])
         self._container_id = container_id
@@ -66,7 +66,7 @@ class Gate:
         gates[container_id] = self
 
     def open(self) -> None:
-        """Let it go on. Raises BrokenPipeError if it is no more."""
+        """Release the container. Raises BrokenPipeError if its process is gone."""
         protocol.let_go(self._gate)
         self._owned.add(self._container_id)
 
@@ -93,7 +93,7 @@ class Gate:
             reported.set_result(protocol.peek(self._report, FAILURE.size))
 
     def close(self) -> None:
-        """Let go of it: one that still waits ends as soon as the spawner is told to drop it."""
+        """Close the gate's descriptors. A container that still waits exits once the spawner is asked to drop it."""
         if self._gates.get(self._container_id) is self:
             del self._gates[self._container_id]
         os.close(self._gate)
@@ -102,7 +102,7 @@ class Gate:
 
 @dataclass(frozen=True)
 class Started:
-    """A container's first process, and when it was let go on (seconds since the epoch); or the gate where it waits."""
+    """A container's main process and its start time (seconds since the epoch), or the gate at which it waits."""
 
     process: ProcessId
     at: float
@@ -119,8 +119,9 @@ class StartFailed(Exception):
 
 
 class SpawnerClient:
-    """`on_exit(id, how)` is called for every exit; None: an older spawner has only written it down. `on_lost()` is
-    called when the spawner is gone. `native`: a spawner that we start uses the C executor where it was built."""
+    """`on_exit(id, record)` is called for every exit; the record is None if an older spawner only wrote it to disk.
+    `on_lost()` is called when the spawner is gone. `native`: a new spawner uses the C executor, if that was built.
+    """
 
     def __init__(
         self,
@@ -148,11 +149,11 @@ class SpawnerClient:
         self._hello: asyncio.Future[dict[str, Any]] | None = None
         self._connecting = asyncio.Lock()
         self._news_of_room = asyncio.Event()
-        """Set when the spawner may take messages again, or is gone."""
+        """Set when the spawner's socket is writable again, or the spawner is gone."""
         self._children: set[int] = set()
         """pidfds of the spawners we have started, to be reaped at their end."""
         self.pid: int | None = None
-        """The connected spawner's."""
+        """The PID of the connected spawner."""
         self.owned: set[str] = set()
         """Containers whose parent the connected spawner is."""
 
@@ -221,7 +222,7 @@ class SpawnerClient:
             (os.POSIX_SPAWN_DUP2, output, 2),
             (os.POSIX_SPAWN_DUP2, listener.fileno(), inherited),
         ]
-        # What we were started with ignored, a shell's SIGQUIT for one, must not be ignored inside containers.
+        # Signals that the daemon inherited as ignored, such as a shell's SIGQUIT, must not be ignored in containers.
         every = signal.valid_signals() - {signal.SIGKILL, signal.SIGSTOP}
         program = _read_only_program()
         try:
@@ -298,7 +299,7 @@ class SpawnerClient:
         return held.gate
 
     async def drop(self, container_id: str) -> None:
-        """Let a container that is held end."""
+        """Terminate a held container."""
         await self._send({"op": "drop", "id": container_id}, ())
 
     async def terminal(self, container_id: str) -> int | None:
@@ -312,9 +313,9 @@ class SpawnerClient:
     async def execute(
         self, exec_id: str, descriptors: Sequence[int], *, into_cgroup: bool
     ) -> tuple[Started, asyncio.Future[int | None]]:
-        """Start another process in a container, as `start` does; its id must not be a container's.
+        """Start another process in a container, as `start` does; `exec_id` must differ from all container IDs.
 
-        Also returns what will be its wait status, or None when the spawner died and nobody knows.
+        Also returns a future of its wait status, which is None if the spawner died and the status is lost.
         """
         ended: asyncio.Future[int | None] = asyncio.get_running_loop().create_future()
         self._execs[exec_id] = ended
@@ -369,7 +370,7 @@ class SpawnerClient:
         raise Unavailable("the spawner is gone", remedy="Try again.")
 
     async def _wait_for_room(self, connection: socket.socket) -> None:
-        """Any number may wait: all try again."""
+        """Wait until the socket is writable. Any number of senders may wait; all are woken and retry."""
         self._news_of_room.clear()
         asyncio.get_running_loop().add_writer(connection, self._stop_waiting, connection)
         try:
@@ -446,7 +447,7 @@ class SpawnerClient:
     def _lost(self) -> None:
         log.warning("the spawner is gone; its containers go on without it", containers=len(self.owned))
         self._disconnect()
-        self.owned = set()  # not cleared: whoever waits at a gate of this spawner's is none of the next one's
+        self.owned = set()  # a new set: gates of the dead spawner must not add to the next spawner's
         if self._hello is not None and not self._hello.done():
             self._hello.set_exception(Unavailable("the spawner ended at once", remedy=f"See {self._log_file}."))
         for future in self._starting.values():
@@ -480,7 +481,7 @@ class SpawnerClient:
         self._children.discard(child)
 
     def close(self) -> None:
-        """Leave the spawner to itself: it keeps its containers, and ends when it has none."""
+        """Disconnect from the spawner. It keeps its containers, and exits when it has none left."""
         self._disconnect()
         for child in list(self._children):
             self._forget(child)
@@ -492,10 +493,10 @@ def _give_up(started: "asyncio.Future[Any]") -> None:
 
 
 def _read_only_program() -> int:
-    """Return our own program on a read-only mount of its own, which nobody can find and so nobody can remount.
+    """Return the Python executable on a detached read-only mount, which no process can find and so remount.
 
-    A container executes what /proc/self/exe is in a clone of the spawner, and is root where that file is: through
-    this mount it can neither write to it nor change its mode or owner, not even when nobody executes it any more
+    A container can execute /proc/self/exe of a clone of the spawner, and is root with respect to that file. Through
+    this mount it can neither write to it nor change its mode or owner, even when no process executes it any more
     (CVE-2019-5736).
     """
     tree = mounts.clone_tree(Path(sys.executable).resolve(), recursive=False)

@@ -1,7 +1,7 @@
-"""Learn how a process ended whose parent is gone: containers that outlived their spawner.
+"""Get the exit status of orphaned processes: containers that have outlived their spawner.
 
-On Linux 6.15 and later a pidfd that was opened while the process lived tells its exit status once somebody has reaped
-it. Before, the kernel's process connector tells it to who listens at that moment.
+On Linux 6.15 and later, a pidfd that was opened while the process was alive provides its exit status once it has been
+reaped. On older kernels, the process connector reports it to those listening at the time.
 """
 
 import asyncio
@@ -16,16 +16,16 @@ from pyswarm.proto.log import get_logger
 log = get_logger(__name__)
 
 Ended = Callable[[int | None], None]
-"""Called once with the wait status, or None where nobody can know it."""
+"""Called once with the wait status, or None if it is unknown."""
 
 EVENT_SECONDS = 0.5
-"""How long the connector is waited for when a process has ended: it tells a moment later than the pidfd."""
+"""How long to wait for the connector after a process has exited; it reports slightly later than the pidfd."""
 
 
 class ExitWatch:
-    """Watches pidfds, edge by edge: one comes when the process ends, another when it is reaped.
+    """Watches pidfds edge-triggered: one event comes when the process exits, another when it is reaped.
 
-    A plain reader would be called again and again between the two.
+    A level-triggered reader would spin between the two.
     """
 
     def __init__(self) -> None:
@@ -35,7 +35,7 @@ class ExitWatch:
         self._loop.add_reader(self._poll.fileno(), self._on_events)
         self._events: ExitEvents | None = None
         self._pids: dict[int, int] = {}
-        """Of processes that the connector is to tell of: their descriptors here."""
+        """Maps the PIDs that the connector is expected to report to their pidfds."""
         self._statuses: dict[int, int] = {}
 
     def watch(self, pidfd: int, ended: Ended) -> None:
@@ -51,7 +51,9 @@ class ExitWatch:
             try:
                 self._events = ExitEvents()
             except OSError as error:
-                log.warning("nobody will know how containers end that have lost their spawner", error=error)
+                log.warning(
+                    "cannot watch process exits; exit codes of orphaned containers will be unknown", error=error
+                )
                 return
             self._loop.add_reader(self._events.fileno(), self._on_exit_events)
         self._pids[pid_of(descriptor)] = descriptor

@@ -1,7 +1,7 @@
-"""Start a spawner: `python -I -S -E spawner/main.py SOCKET_FD native|python SCRATCH_DIRECTORY`.
+"""The spawner's entry point: `python -I -S -E spawner/main.py SOCKET_FD native|python SCRATCH_DIRECTORY`.
 
-Run as a file, without site-packages, so that the process stays small: the package is put together by hand from where
-this file lies. Whatever the spawner imports, it imports here; afterwards it has no file system to import from.
+It runs as a file, without site-packages, to keep the process small, and sets up the `pyswarm` package from this file's
+location. All imports must happen here, because the spawner later has no file system to import from.
 """
 
 import sys

@@ -1,34 +1,41 @@
-"""What daemon and spawner say to each other: one JSON object a datagram on a SEQPACKET socket, descriptors beside it.
+"""The wire protocol between daemon and spawner: one JSON object per datagram on a SEQPACKET socket, with SCM_RIGHTS.
 
-    daemon -> spawner
-      {"op": "start", "id", "into_cgroup", "terminal"}
-                                                descriptors: program (memfd), the container's directory, if
-                                                `into_cgroup` its cgroup v2 directory, if `terminal` (else left out)
-                                                our end of it, then the program's slots. With `beside` the last of
-                                                them is a pidfd: it is born in that one's pid namespace
-      {"op": "hold", "id", "into_cgroup", "terminal"}     as start, with a program that stops at the gate once more;
-                                                nothing is to be seen on disk, and it ends with this daemon's
-                                                connection, unless the daemon has let it go by then (`let_go`)
-      {"op": "drop", "id"}       let one that is held end
-      {"op": "exec", "id", "into_cgroup"}       as start, for another process in a running container, but without a
-                                                directory: nothing is written down, and it is forgotten as soon as it
-                                                has ended. The first slot is a pidfd of the container's first process
-      {"op": "terminal", "id"}   hand out our end of a container's terminal
-      {"op": "release", "id"}    the exit record and all output are in safe hands: forget the container
-    spawner -> daemon
-      {"event": "hello", "version", "pid", "containers": [id, ...], "holds_terminals", "hands_over_gates", "joins_pids"}
-                                                          first, to every daemon that connects
-      {"event": "held", "id", "record"}                   it is all set up and waits; `record` is its process.json,
-                                                          to be shown before it is let go. Beside it: its gate, and the
-                                                          socket on which it reports a failure and that execve closes
-      {"event": "started", "id", "pid", "start_ticks", "started_at"}    it has reached execve; process.json is on disk
-      {"event": "failed", "id", "index", "errno"}         it has not: which operation failed; it is gone (index -1: it
-                                                          could not be cloned)
-      {"event": "terminal", "id"}                         beside it the descriptor; none: it has no terminal
-      {"event": "exit", "id", "status", "finished_at"}    as in exit.json, which is on disk already
+daemon -> spawner
+    {"op": "start", "id", "into_cgroup", "terminal"}
+        Descriptors: the program (memfd), the container's directory, its cgroup v2 directory if `into_cgroup`, the
+        terminal's master if `terminal`, then the program's slots. With `beside`, the last slot is a pidfd, and the
+        child is cloned into that process's PID namespace.
+    {"op": "hold", "id", "into_cgroup", "terminal"}
+        Like start, with a program that pauses at the gate a second time. Nothing is published on disk, and the child
+        exits when this daemon disconnects, unless the daemon has released it by then (`let_go`).
+    {"op": "drop", "id"}
+        Terminate a held child.
+    {"op": "exec", "id", "into_cgroup"}
+        Like start, for another process in a running container, but without a directory: nothing is written to disk,
+        and the process is forgotten when it exits. The first slot is a pidfd of the container's main process.
+    {"op": "terminal", "id"}
+        Request the master of a container's terminal.
+    {"op": "release", "id"}
+        The exit record and all output have been saved: forget the container.
 
-`process.json` and `exit.json` in the container's directory are the durable half: they say the same to a daemon that
-was not there. Standard library only, shared by both sides.
+
+spawner -> daemon
+    {"event": "hello", "version", "pid", "containers": [id, ...], "holds_terminals", "hands_over_gates", "joins_pids"}
+        The first message to every daemon that connects.
+    {"event": "held", "id", "record"}
+        The child is set up and waiting. `record` is its process.json, to be published before it is released.
+        Descriptors: its gate, and the socket on which it reports a failure, which execve closes.
+    {"event": "started", "id", "pid", "start_ticks", "started_at"}
+        The child has reached execve; process.json is on disk.
+    {"event": "failed", "id", "index", "errno"}
+        The child has exited because operation `index` failed (-1: it could not be cloned).
+    {"event": "terminal", "id"}
+        With the terminal's descriptor, or without one if the container has no terminal.
+    {"event": "exit", "id", "status", "finished_at"}
+        As in exit.json, which is already on disk.
+
+`process.json` and `exit.json` in the container's directory give the same information to a daemon that was not
+connected. Standard library only; shared by both sides.
 """
 
 import array
@@ -49,12 +56,12 @@ MOST_DESCRIPTORS = 250
 _encoder = json.JSONEncoder(separators=(",", ":"))
 _BESIDE_BYTES = socket.CMSG_LEN(MOST_DESCRIPTORS * 4)
 _received = bytearray(LARGEST_MESSAGE_BYTES)
-"""Used again for each message: to get so much memory from the system and give it back costs more than the message."""
+"""Reused for each message: allocating and freeing this much memory costs more than handling the message."""
 
 _RECORD_BYTES = 256
-"""More than any record has; what is left is spaces."""
+"""Larger than any record; the rest is padded with spaces."""
 _GO = b"GO"
-"""One byte for the child, which takes no more; the other one stays in its gate and says that it was let go."""
+"""The child reads one byte; the other stays in the gate's pipe as proof that the child was released."""
 PROCESS_FILE = "process.json"
 EXIT_FILE = "exit.json"
 
@@ -64,7 +71,7 @@ def encode(message: dict[str, Any]) -> bytes:
 
 
 def send(connection: socket.socket, data: bytes, descriptors: Sequence[int] = ()) -> None:
-    """Send an encoded message. Raises OSError; BlockingIOError when there is no room for it."""
+    """Send an encoded message. Raises OSError; BlockingIOError if the socket buffer is full."""
     if descriptors:
         socket.send_fds(connection, [data], descriptors, socket.MSG_NOSIGNAL)
     else:
@@ -74,9 +81,9 @@ def send(connection: socket.socket, data: bytes, descriptors: Sequence[int] = ()
 def receive(
     connection: socket.socket, decode: Callable[[bytearray], dict[str, Any]] = json.loads
 ) -> tuple[dict[str, Any] | None, list[int]]:
-    """Return the next message and its descriptors; None at the end. Raises BlockingIOError when there is none yet.
+    """Return the next message and its descriptors; None at EOF. Raises BlockingIOError if there is none yet.
 
-    The descriptors come all or none: none when we have so many that they could not be opened here.
+    Returns all descriptors or none: none if this process has too many open to receive them.
     """
     length, beside, flags, _ = connection.recvmsg_into([_received], _BESIDE_BYTES, socket.MSG_CMSG_CLOEXEC)
     descriptors = array.array("i")
@@ -90,17 +97,17 @@ def receive(
 
 
 def let_go(gate: int) -> None:
-    """Let a process go on that is held. Raises BrokenPipeError if it is no more."""
+    """Release a held process. Raises BrokenPipeError if it is gone."""
     os.write(gate, _GO)
 
 
 def was_let_go(gate: int) -> bool:
-    """Tell whether `let_go` was called, by whomever."""
+    """Return whether any process has called `let_go` on this gate."""
     return fcntl.ioctl(gate, termios.FIONREAD, bytes(4)) != bytes(4)
 
 
 def peek(report: int, size: int) -> bytes:
-    """Return what a child has reported, and leave it there for whoever else holds this socket."""
+    """Return what a child has reported without consuming it, so that other holders of the socket can read it too."""
     connection = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM, 0, fileno=report)
     try:
         return connection.recv(size, socket.MSG_PEEK)
@@ -109,28 +116,28 @@ def peek(report: int, size: int) -> bytes:
 
 
 def write_record(directory: int, name: str, record: dict[str, Any]) -> None:
-    """Make a small file in the directory open as `directory`, so that it is there whole or not at all."""
+    """Atomically write a small file in the directory open as `directory`."""
     prepare_record(directory, name, record)
     os.rename(_aside(name), name, src_dir_fd=directory, dst_dir_fd=directory)
 
 
 def prepare_record(directory: int, name: str, record: dict[str, Any]) -> None:
-    """Write a record that is not there yet, for anybody who looks, until `show_record`."""
+    """Write a record under a temporary name; `show_record` publishes it."""
     _write(_aside(name), record, os.O_CREAT | os.O_TRUNC, directory)
 
 
 def show_record(path: str) -> None:
-    """Let a prepared record be there. Raises OSError."""
+    """Publish a prepared record. Raises OSError."""
     os.rename(_aside(path), path)
 
 
 def correct_record(path: str, record: dict[str, Any]) -> None:
-    """Write a record that is there anew, in place: its numbers may change, not its members. Raises OSError."""
+    """Rewrite an existing record in place: its values may change, but not its fields. Raises OSError."""
     _write(path, record, 0)
 
 
 def hide_record(directory: int, name: str) -> None:
-    """Take a record away, if it is there."""
+    """Delete a record if it exists."""
     with suppress(FileNotFoundError):
         os.unlink(name, dir_fd=directory)
 
@@ -142,7 +149,7 @@ def _aside(name: str) -> str:
 def _write(name: str, record: dict[str, Any], flags: int, directory: int | None = None) -> None:
     descriptor = os.open(name, os.O_WRONLY | os.O_CLOEXEC | flags, 0o600, dir_fd=directory)
     try:
-        # Of one length, so that nothing is left of what was there before.
+        # Fixed length, so that it overwrites all of the previous content.
         os.write(descriptor, encode(record).ljust(_RECORD_BYTES))
     finally:
         os.close(descriptor)

@@ -1,11 +1,11 @@
-"""The spawner: parent of containers. Small, one thread, and quiet, so that it outlives everything else.
+"""The spawner: the parent process of all containers. Small, single-threaded and idle, so that it outlives the daemons.
 
-It clones containers from start programs, writes down how each one ended before it tells anybody, and holds their
-output pipes open, so that what is in them is not lost while no daemon is there to read it. It decides nothing: what a
-container is, the program says. A spawner without containers and without a daemon ends.
+It clones containers from start programs, writes each one's exit record before reporting the exit, and holds their
+output pipes open, so that no output is lost while no daemon is reading. It makes no decisions: the program defines the
+container. It exits when it has neither containers nor a daemon.
 
-Its mount namespace holds a tiny file system of its own: cloning copies the mount table, and a child that has not
-pivoted yet has nothing of the machine within reach. Standard library only.
+Its mount namespace holds only a tiny file system, because cloning copies the mount table, and so that a child that has
+not pivoted yet cannot reach the host's files. Standard library only.
 """
 
 import errno
@@ -32,8 +32,9 @@ _FIRST_SLOT_OUTPUT = slice(1, 3)
 """Slots of stdout and stderr, which we keep open."""
 _FIRST_DAEMON_SECONDS = 60.0
 _FIRST_KEPT = 512
-"""Descriptors kept for containers get numbers from here on, above all that one start can need: so a child that is
-cloned is easily spared those of all others."""
+"""Descriptors held for containers are numbered from here, above all that one start can need. A new child can then
+cheaply avoid inheriting those of the other containers.
+"""
 
 
 @dataclass
@@ -48,16 +49,16 @@ class _Container:
     gate: int | None = None
     """Open while it is held."""
     is_held: bool = False
-    """It was not let go, as far as we know, and nobody is to know that it was there: see `_ask_gate`."""
+    """As far as we know, it was not released, and must leave no trace: see `_check_released`."""
     was_ready: bool = False
     started: bytes = b""
-    """What the daemon is to be told when it has reached execve."""
+    """The event to send to the daemon when it has reached execve."""
     failure: tuple[int, int] | None = None
     exited: bool = False
 
 
 class _Log(io.FileIO):
-    """Where we complain. What a full disk does not take is lost: to die of that would leave all containers alone."""
+    """The spawner's stderr. Ignores write errors: crashing on a full disk would orphan all containers."""
 
     def write(self, text: Any) -> int:
         try:
@@ -89,7 +90,7 @@ def main(*, socket_descriptor: int, scratch: str, native: bool) -> None:
 
 
 def _own_file_system(scratch: str) -> None:
-    """Leave the machine's mounts for a file system with nothing in it but /proc and places to attach things to."""
+    """Pivot from the host's mounts to a file system that has only /proc and some mount points."""
     syscalls.unshare(n.CLONE_NEWNS)
     syscalls.mount("none", "/", "", n.MS_REC | n.MS_PRIVATE)
     syscalls.mount("tmpfs", scratch, "tmpfs", n.MS_NOSUID | n.MS_NODEV, "mode=700,size=64k")
@@ -127,7 +128,7 @@ class Spawner:
         while self._containers or self._daemon or not self._greeted:
             events = self._poll.poll(None if self._greeted else _FIRST_DAEMON_SECONDS)
             if not events and not self._greeted:
-                return  # whoever started us died before connecting
+                return  # the daemon that started us died before connecting
             for descriptor, _ in events:
                 if descriptor == self._listener.fileno():
                     self._accept()
@@ -159,12 +160,12 @@ class Spawner:
             self._poll.unregister(self._daemon)
             self._daemon.close()
             self._daemon = None
-            # Those it has not started are its own: the next one knows nothing of them.
+            # Held containers belong to this daemon: the next one does not know about them.
             for container in self._containers.values():
                 self._drop(container)
 
     def _tell(self, message: dict[str, object], descriptors: Sequence[int] = ()) -> None:
-        """Tell the daemon, if there is one. What matters is on disk: a daemon that misses this finds it there."""
+        """Send an event to the daemon, if one is connected. A daemon that misses it finds what matters on disk."""
         self._send(protocol.encode(message), descriptors)
 
     def _send(self, message: bytes, descriptors: Sequence[int] = ()) -> None:
@@ -208,8 +209,8 @@ class Spawner:
         program_file, *slots = descriptors
         directory = None if is_exec else slots.pop(0)
         cgroup = slots.pop(0) if message["into_cgroup"] else None
-        # An exec's output ends with its readers; a container's is kept for the next daemon: its pipes, or our end of
-        # its terminal, whose other end is the container's alone, so that its end is seen.
+        # An exec's output ends with its readers. A container's is held for the next daemon: its pipes, or its
+        # terminal's master. Only the container holds the slave, so that its closing can be detected.
         outputs = [] if is_exec else [slots.pop(0)] if message.get("terminal") else slots[_FIRST_SLOT_OUTPUT]
         try:
             program, beside = (
@@ -254,7 +255,7 @@ class Spawner:
             self._let_go(container)
 
     def _let_go(self, container: _Container) -> None:
-        """Write down who it is, then let it go on."""
+        """Write its process record, then open its gate."""
         assert container.gate is not None
         container.record["started_at"] = time.time()
         try:
@@ -267,12 +268,13 @@ class Spawner:
             self._open_gate(container)
         os.close(container.gate)
         container.gate = None
-        # From here on it is on its way: what is left to do is done meanwhile.
+        # The child is running now; the rest overlaps with its setup.
         container.started = protocol.encode({"event": "started", "id": container.id, **container.record})
 
     def _hand_over(self, container: _Container) -> None:
-        """Give the daemon all that it needs to start one that waits. Who that is is written down while nobody waits for
-        it, under a name that nobody looks for."""
+        """Send the daemon everything it needs to start a held container. The process record is written now, off the
+        critical path, under a temporary name.
+        """
         assert container.directory is not None, "an exec is never held"
         assert container.gate is not None
         assert container.report is not None
@@ -285,7 +287,7 @@ class Spawner:
         self._tell({"event": "held", "id": container.id, "record": container.record}, beside)
 
     def _ask_gate(self, container: _Container) -> None:
-        """Find out whether the daemon has let one go that we hold. It does not tell us."""
+        """Check whether the daemon has released a held container; it sends no message for that."""
         if container.is_held and container.gate is not None and protocol.was_let_go(container.gate):
             container.is_held = False
             os.close(container.gate)
@@ -295,11 +297,11 @@ class Spawner:
         assert container.gate is not None
         try:
             os.write(container.gate, b"1")
-        except BrokenPipeError:  # it was killed; the daemon hears of it as a failed start
+        except BrokenPipeError:  # it was killed; the daemon sees a failed start
             container.failure = (-1, errno.EPIPE)
 
     def _drop(self, container: _Container) -> None:
-        """Let one that is held end: it reads the end of its gate. The daemon may have died on the way to its start."""
+        """Terminate a held container by closing its gate. The daemon may have died in the middle of starting it."""
         self._ask_gate(container)
         if container.is_held and container.gate is not None:
             os.close(container.gate)
@@ -311,8 +313,9 @@ class Spawner:
                 print(f"{container.id} will seem to have been started: {error}", file=sys.stderr, flush=True)
 
     def _read_report(self, container: _Container) -> None:
-        """Learn whether a child reached execve: then its report closes without a word. One that is held says a word
-        when it waits. What went wrong stays there, for the daemon to read as well."""
+        """Check whether a child has reached execve, which closes its report socket without data. A held child writes
+        READY when it waits. A failure record is left in the socket, for the daemon to read as well.
+        """
         assert container.report is not None
         data = protocol.peek(container.report, len(READY) + FAILURE.size)
         if len(data) != FAILURE.size and data[:1] == READY:
@@ -386,7 +389,7 @@ class Spawner:
 
 
 def _put_away(descriptor: int) -> int:
-    """Return a number out of the way for what is kept for long, in place of the one it has."""
+    """Move a long-lived descriptor to a high number, and return the new number."""
     try:
         kept = fcntl.fcntl(descriptor, fcntl.F_DUPFD_CLOEXEC, _FIRST_KEPT)
     except OSError as error:

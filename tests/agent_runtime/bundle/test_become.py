@@ -1,4 +1,4 @@
-"""In which order a child gives up what it has: the filter comes last, whatever else the process is."""
+"""The order in which a child drops its privileges: the seccomp filter always comes last."""
 
 import pytest
 

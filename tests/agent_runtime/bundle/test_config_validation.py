@@ -1,4 +1,4 @@
-"""Any config.json at all: it is decoded and compiled, or refused by naming the member that is wrong.
+"""Any config.json is either decoded and compiled, or rejected with the name of the invalid field.
 
 `make fuzz EXAMPLES=n` tries many more of them than `make test`.
 """
@@ -26,7 +26,7 @@ GOOD: dict[str, Any] = json.loads(runtime_spec.encode(example_spec()))
 
 
 def config(path: str, value: Any) -> bytes:
-    """Return the example with the member at `path`, as in `linux.devices.0.type`, replaced."""
+    """Return the example with the field at `path`, as in `linux.devices.0.type`, replaced."""
     changed = copy.deepcopy(GOOD)
     at: Any = changed
     *parents, last = path.split(".")

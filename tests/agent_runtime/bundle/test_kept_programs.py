@@ -1,4 +1,4 @@
-"""The daemon's start programs are compiled once for containers that differ in their names and in where things are."""
+"""The daemon compiles one start program for containers that differ only in host name and mount sources."""
 
 from pyswarm.agent_runtime.bundle import build
 from pyswarm.agent_runtime.bundle.handover import of_daemon

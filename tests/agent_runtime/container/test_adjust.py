@@ -34,7 +34,7 @@ async def update(host: RuntimeHost, name: str, **limits: int) -> pb.Container:
 
 
 async def ask(host: RuntimeHost, name: str) -> asyncio.Task[int]:
-    """Let the container's program hear a line as soon as it can."""
+    """Send the container's program a line, which it reads as soon as it can."""
     fifo = Path(f"/proc/{(await host.get(name)).pid}/root/ask")
     return asyncio.create_task(asyncio.to_thread(fifo.write_text, "\n"))
 

@@ -1,4 +1,4 @@
-"""Being attached to a container: its streams, its terminal, several at once, and over a restart of the daemon."""
+"""Attach: a container's streams and terminal, several clients at once, and across a daemon restart."""
 
 import os
 import signal

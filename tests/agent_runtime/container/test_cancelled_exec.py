@@ -1,4 +1,4 @@
-"""An exec whose caller goes away while it is prepared."""
+"""An exec whose caller disconnects while it is being prepared."""
 
 import asyncio
 import os

@@ -281,7 +281,7 @@ async def test_binds_show_the_machines_directory_and_read_only_ones_cannot_be_wr
         dd if=/dev/zero of=/scratch/big bs=1M count=2 2>/dev/null || echo full
     """
     _, lines = await host.shell(script, mounts=mounts)
-    # Of two streams nobody knows which was written to first: what the shell says of its failures may come anywhere.
+    # The order of two streams is unknown: the shell's error messages may appear anywhere.
     assert lines.count("from outside") == 2
     assert "wrote" not in lines
     assert "full" in lines

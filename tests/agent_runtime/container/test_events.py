@@ -1,4 +1,4 @@
-"""Events of containers: each once, in their order, with what belongs to it; the last remembered."""
+"""Container events: each is emitted once, in order and with its attributes, and the latest are kept as history."""
 
 import asyncio
 import os

@@ -1,4 +1,4 @@
-"""Another process in a running container: its streams, its rights, its end, and what it cannot reach."""
+"""Exec in a running container: its streams, privileges and exit status, and what it cannot reach."""
 
 import asyncio
 import os

@@ -1,4 +1,4 @@
-"""What Docker's API asks of a container beyond its life: archives, exact logs, details of its use and its processes."""
+"""What Docker's API needs besides the lifecycle: archives, exact logs, detailed stats and process lists."""
 
 import io
 import tarfile

@@ -1,4 +1,4 @@
-"""A container that waits is started by its daemon alone; whether it was, the spawner finds out when the daemon dies."""
+"""The daemon starts a held container without the spawner, which checks the gate when the daemon dies."""
 
 import asyncio
 import os
@@ -20,7 +20,7 @@ pytestmark = pytest.mark.kernel
 
 
 class Daemon:
-    """As much of one as it takes to hold a container, and to die at any moment."""
+    """A minimal daemon that can hold a container, and die at any point."""
 
     def __init__(self, root: Path, layer: Path, executor: str) -> None:
         self.state = StateDirectory(root)

@@ -1,4 +1,4 @@
-"""What a container may have beyond the usual: privileges, devices, namespaces of others, filters, mounts."""
+"""What a container may have beyond the defaults: privileges, devices, shared namespaces, seccomp profiles, mounts."""
 
 import json
 import os
@@ -16,7 +16,7 @@ from pyswarm.proto.v1 import types_pb2 as types
 pytestmark = [pytest.mark.kernel, pytest.mark.asyncio(loop_scope="module")]
 
 _MADE_UP = 240
-"""A major number for local use, which no driver has: who may open such a device is told that it is not there."""
+"""A major number for local use, which no driver has: a permitted open of such a device fails with ENXIO."""
 _ALLOWED, _DENIED = "No such device or address", "Operation not permitted"
 
 

@@ -1,4 +1,4 @@
-"""A created container waits for its start with everything set up; `RunContainer` takes one through its whole life."""
+"""A created container is held with everything set up; `RunContainer` takes one through its whole lifecycle."""
 
 import asyncio
 import os

@@ -1,4 +1,4 @@
-"""An init of ours as a container's first process: reaps, hands on signals, ends as the program, is out of reach."""
+"""pyswarm-init as PID 1: it reaps orphans, forwards signals, exits with the program, and cannot be modified."""
 
 import os
 import signal
@@ -35,7 +35,7 @@ async def test_processes_left_to_it_are_reaped(box: RuntimeHost) -> None:
         orphan = int(record.data)
         break
     assert await execute(box, "tr '\\0' ' ' < /proc/1/cmdline") == f"{INIT_POINT} -- sh -c {ORPHAN}"
-    # A zombie that nobody reaps would stay there.
+    # An unreaped zombie would stay there.
     assert await execute(box, f"kill {orphan}; while [ -e /proc/{orphan} ]; do :; done; echo gone") == "gone"
 
 

@@ -1,7 +1,7 @@
-"""Kill the daemon at each step of a container's life, the spawner at any moment: what runs is adopted, else it is gone.
+"""Kill the daemon at each lifecycle step, and the spawner at random: a container is either adopted or gone.
 
-`make kills ROUNDS=n` does many more rounds than CI. Fewer rounds than steps are spread over them, from
-another one on each time.
+`make kills ROUNDS=n` does many more rounds than CI. With fewer rounds than steps, they are spread over the steps, with
+a different offset each time.
 """
 
 import asyncio
@@ -40,7 +40,7 @@ async def until(holds: Callable[[], bool]) -> None:
 
 
 async def live(host: RuntimeHost) -> None:
-    """Take a container through its whole life."""
+    """Take a container through its whole lifecycle."""
     await host.start("c", "sh", "-c", LIFE)
 
     async def send() -> AsyncIterator[pb.ExecInput]:
@@ -53,13 +53,13 @@ async def live(host: RuntimeHost) -> None:
 
 
 async def run(host: RuntimeHost) -> None:
-    """Take a container through its whole life in one call, which erases what it leaves after it is gone."""
+    """Take a container through its whole lifecycle in one call, which erases its files in the background."""
     config = pb.ContainerConfig(image="rootfs", args=["true"])
     await host.stub.RunContainer(pb.RunContainerRequest(id="c", config=config, remove=True), timeout=60)
 
 
 async def live_twice(host: RuntimeHost) -> None:
-    """Take a restartable container through a start that fails and two lives."""
+    """Take a restartable container through a failed start and two runs."""
     await host.create_own("c", "sh", "-c", LIVES, open_stdin=True)
     with suppress(FailedPrecondition):
         await host.start_in("c", network_namespace=f"{host.root}/nowhere")
@@ -70,7 +70,7 @@ async def live_twice(host: RuntimeHost) -> None:
 
 
 async def cut_short(life: asyncio.Task[None]) -> bool:
-    """Wait for the end of a life; return whether it was cut short. An answer that never comes would be a fault."""
+    """Wait for a lifecycle to end; return whether it was interrupted. A call that never returns is a failure."""
     async with asyncio.timeout(PATIENCE_SECONDS):
         try:
             await life
@@ -92,7 +92,7 @@ async def count_steps(host: RuntimeHost, life: Life) -> int:
 
 
 async def settled(host: RuntimeHost) -> list[pb.Container]:
-    """Return the containers once their cgroups say the same of them: alive, or gone."""
+    """Return the containers once their cgroups agree with their states."""
     async with asyncio.timeout(PATIENCE_SECONDS):
         while True:
             listed = (await host.stub.ListContainers(pb.ListContainersRequest())).containers
@@ -111,8 +111,8 @@ async def assert_nothing_is_lost(host: RuntimeHost, *, both_died: bool = False) 
     if container.state == pb.CREATED:
         return "created"
     if container.state == pb.STOPPED:
-        # It was killed by `stop`, or never got as far as its program. Its code is known, unless it ended at the very
-        # moment when nobody was there.
+        # It was killed by `stop`, or never reached its program. Its exit code is known, unless it exited just when
+        # neither daemon nor spawner was running.
         known = container.exit_code == 137 or "start" in container.error
         assert known or (both_died and "exit status was lost" in container.error), container
         return "stopped"
@@ -125,7 +125,7 @@ async def assert_nothing_is_lost(host: RuntimeHost, *, both_died: bool = False) 
 
 
 async def assert_it_has_another_life(host: RuntimeHost) -> str:
-    """Look at what a kill has left of a restartable container, and have it live once more; return what it was."""
+    """Check what a kill has left of a restartable container, and run it again; return the state that it was in."""
     found = await settled(host)
     if not found:
         return "gone"
@@ -167,7 +167,7 @@ async def assert_a_run_is_not_lost(host: RuntimeHost) -> str:
 
 
 async def killed_at_any_step(host: RuntimeHost, life: Life, look: Callable[[RuntimeHost], Awaitable[str]]) -> set[str]:
-    """Kill the daemon at its steps through a life; `look` after each time. Return what became of the containers."""
+    """Kill the daemon at the steps of a lifecycle, calling `check` each time. Return the containers' outcomes."""
     await host.kill_daemon()
     steps = await count_steps(host, life)
     at_rest = len(list(Path(f"/proc/{host.spawner_pid()}/fd").iterdir()))
@@ -220,7 +220,7 @@ async def test_a_spawner_killed_at_any_moment_leaves_what_runs_or_nothing(
     print(f"KILL_SEED={SEED}", file=sys.stderr)
     for _ in range(max(1, ROUNDS // 3)):
         life = asyncio.create_task(live_twice(host) if is_restartable else live(host))
-        await asyncio.sleep(chance.uniform(0, 0.08))  # not to wait for anything: the moment is the chance
+        await asyncio.sleep(chance.uniform(0, 0.08))  # not a wait: it randomizes the time of the kill
         await host.kill_spawner()
         if both_died := chance.random() < 0.5:
             await host.kill_daemon()

@@ -1,4 +1,4 @@
-"""The tables of a container's life: what each fact and each wish means, whatever it is doing."""
+"""The lifecycle state machine: the result of each state change and each request in every phase."""
 
 from itertools import product
 

@@ -232,7 +232,7 @@ async def test_a_caller_that_goes_away_leaves_nothing_half_done(host: RuntimeHos
         done, _ = await asyncio.wait([starting], timeout=0.001 * number)
         if not done:
             starting.cancel()
-    # Waiting for one's turn is waiting for the start to be over.
+    # Taking the container's lock waits for the start to finish.
     for number in range(12):
         container = await host.stub.StartContainer(pb.ContainerId(id=f"left{number}"))
         assert container.state == pb.CONTAINER_RUNNING

@@ -1,4 +1,4 @@
-"""Programs that give rights to whoever executes them, as sudo does: they work where a container allows it."""
+"""Setuid programs such as sudo work only where a container allows new privileges."""
 
 import shutil
 from pathlib import Path

@@ -1,4 +1,4 @@
-"""Kills for memory are told while the container goes on, each once, whoever was there to hear of it."""
+"""OOM kills are reported once each while the container keeps running, also across daemon restarts."""
 
 import asyncio
 import errno

@@ -1,4 +1,4 @@
-"""What is told of a container, from its record alone."""
+"""What is derived from a container's record."""
 
 import signal
 

@@ -1,4 +1,4 @@
-"""Which servers containers ask for names, on machines that ask a resolver of their own."""
+"""Which DNS servers containers use on hosts with a local resolver."""
 
 from pathlib import Path
 

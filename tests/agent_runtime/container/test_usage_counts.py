@@ -1,4 +1,4 @@
-"""What is read again of containers, and what is taken to be as it was."""
+"""The usage cache: which containers are reread, and which readings are reused."""
 
 import os
 from pathlib import Path

@@ -13,7 +13,7 @@ pytestmark = [pytest.mark.kernel, pytest.mark.asyncio(loop_scope="module")]
 
 
 def _program_of_32_bits(says: bytes) -> bytes:
-    """Return a static program for i386 that writes `says`, and ends with 0."""
+    """Return a static program for i386 that writes `text` and exits with 0."""
     at, head = 0x08048000, 0x54
     code = (
         b"\xb8" + struct.pack("<I", 4) + b"\xbb" + struct.pack("<I", 1)  # write(1, says, length)

@@ -227,7 +227,7 @@ def test_containers_may_use_the_usual_devices_whoever_was_there_before(has_conta
     cgroups = Cgroups(cgroup_layout.detect(), f"pyswarm-test-dev-{os.getpid()}")
     parent = cgroups.layout.v1["devices"] / cgroups.parent
     try:
-        if has_containers:  # of a version that told each of them: their parent may use everything
+        if has_containers:  # from a version that wrote the rules per container: their parent allows everything
             (parent / "old").mkdir(parents=True)
         cgroups.prepare()
         cgroups.create("box", Limits())

@@ -1,4 +1,4 @@
-"""Containers' cgroups stand below one that systemd hands over, and nowhere else while others are there."""
+"""Containers' cgroups go below the one that systemd delegates, unless containers already exist elsewhere."""
 
 from pathlib import Path
 

@@ -1,4 +1,4 @@
-"""Device rules of cgroup v2, judged by the kernel in the v2 hierarchy of this machine."""
+"""Device rules of cgroup v2, evaluated by the kernel in this host's v2 hierarchy."""
 
 import errno
 import os

@@ -1,4 +1,4 @@
-"""Who a process is and how it ended, seen by one that is not its parent."""
+"""Process identity and exit status, as seen by a process that is not the parent."""
 
 import asyncio
 import os
@@ -62,7 +62,7 @@ def test_a_pid_that_a_thread_has_by_now_is_no_process() -> None:
 
 
 def test_no_more_is_read_of_a_command_than_is_shown() -> None:
-    # Once it speaks it is executed: for a moment before, it has no arguments.
+    # Its first output proves that it was executed; just before that, it has no arguments.
     command = [sys.executable, "-c", "input(1)", "x" * 100_000]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
         assert process.stdout is not None

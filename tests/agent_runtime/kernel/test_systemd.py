@@ -1,4 +1,4 @@
-"""Speaking to systemd: what is asked for, and what is made of its answers."""
+"""The systemd D-Bus client: its requests, and how it handles the replies."""
 
 from collections.abc import Iterator
 from pathlib import Path

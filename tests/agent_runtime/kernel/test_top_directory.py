@@ -1,4 +1,4 @@
-"""Directories of unrelated things say so where the file system wants to know, and are left alone elsewhere."""
+"""The top directory attribute is set on ext4, and other file systems are left alone."""
 
 import subprocess
 from collections.abc import Iterator

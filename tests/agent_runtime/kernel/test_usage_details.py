@@ -1,4 +1,4 @@
-"""The details of what a container has used, as both cgroup versions tell them."""
+"""Detailed container usage, parsed from both cgroup versions."""
 
 import os
 

@@ -1,4 +1,4 @@
-"""What a config.json asks for is so in the container: field by field, seen from inside, in a real kernel."""
+"""Each field of a config.json takes effect, as seen from inside the container on a real kernel."""
 
 import array
 import fcntl

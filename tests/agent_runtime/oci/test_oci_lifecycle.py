@@ -1,4 +1,4 @@
-"""The life of a container on the OCI command line, in a real kernel."""
+"""The container lifecycle of `pyswarm-oci`, on a real kernel."""
 
 import json
 import os

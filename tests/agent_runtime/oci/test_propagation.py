@@ -1,4 +1,4 @@
-"""Which mounts of others appear in a container, and whose see its own: as asked, seen from inside."""
+"""Mount propagation into and out of a container, as seen from inside it."""
 
 import os
 import subprocess

@@ -1,4 +1,4 @@
-"""What a `slice:prefix:name` means to systemd, and how it is told of limits."""
+"""How `slice:prefix:name` maps to a systemd scope, and limits to its properties."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""Daemons are moved into a cgroup of their own only if nobody else has chosen one for them."""
+"""Daemons are moved into their own cgroup only if no service manager or administrator has chosen one."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""Being attached to a restartable container: from before its start, and without the loss of a byte."""
+"""Attach to a restartable container: from before its start, and without losing a byte."""
 
 import hashlib
 import random

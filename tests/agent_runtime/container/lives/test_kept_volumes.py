@@ -1,4 +1,4 @@
-"""The volumes of containers of one's own: anonymous ones, those of another container, and a part of one."""
+"""The volumes of standalone containers: anonymous ones, `volumes_from`, and subpaths."""
 
 from collections.abc import AsyncIterator
 from pathlib import Path

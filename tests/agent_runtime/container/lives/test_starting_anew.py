@@ -1,4 +1,4 @@
-"""Restartable containers: several lives on the same files, starts that fail, and what is told of them."""
+"""Restartable containers: several runs on the same files, failed starts, and their events."""
 
 import time
 

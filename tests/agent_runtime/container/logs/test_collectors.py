@@ -1,4 +1,4 @@
-"""Log drivers for Graylog and fluentd: what they are sent, and that a container need not wait for them to be there."""
+"""The GELF and fluentd log drivers: what they send, and that a container need not wait for its collector."""
 
 import asyncio
 import gzip

@@ -1,4 +1,4 @@
-"""Log drivers that hand lines on: to a syslog, to the journal, to nobody; waiting for them or not."""
+"""The syslog, journald and none log drivers, in blocking and non-blocking mode."""
 
 import asyncio
 import os

@@ -1,4 +1,4 @@
-"""What a container has said last is read when it has ended, and the reading has an end."""
+"""A container's last output is read after its exit, and that read is bounded."""
 
 import os
 from collections.abc import Callable, Iterator

@@ -1,4 +1,4 @@
-"""Full files of a log that are compressed: what they say can be read as before, by us and by others."""
+"""Compressed log files can be read as before, by the runtime and by gzip tools."""
 
 import asyncio
 import gzip

@@ -1,4 +1,4 @@
-"""The daemon's side of the spawner, against one that is slow, goes away, or tells what its predecessor had asked."""
+"""The spawner client, against a spawner that is slow, disconnects, or answers a previous daemon's requests."""
 
 import asyncio
 import os
@@ -18,7 +18,7 @@ MORE_THAN_A_SOCKET_HOLDS = 2000
 
 
 class FakeSpawner:
-    """A spawner that says what it is told to, and reads when it is told to."""
+    """A spawner that sends and reads messages only when the test calls for it."""
 
     def __init__(self, directory: Path) -> None:
         self.ended: asyncio.Queue[str] = asyncio.Queue()
@@ -60,7 +60,7 @@ async def spawner(tmp_path: Path) -> AsyncIterator[FakeSpawner]:
 
 
 async def say_more_than_it_hears(client: SpawnerClient) -> asyncio.Future[list[BaseException | None]]:
-    """Return when the spawner's socket is full and many wait to say more."""
+    """Return when the spawner's socket is full and many senders are waiting."""
     dropping = [asyncio.create_task(client.drop(f"c{number}")) for number in range(MORE_THAN_A_SOCKET_HOLDS)]
     await asyncio.sleep(0)
     return asyncio.gather(*dropping, return_exceptions=True)
