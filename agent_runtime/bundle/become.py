@@ -158,7 +158,7 @@ def _wait(w: Writer, process: Process, seccomp: Filter, hold: Hold, go: Slot) ->
     waits_filtered = _waits_filtered(process, seccomp, hold)
     if waits_filtered:
         _filter_calls(w, process, seccomp, hold)
-    w.call("write", hold.ready, w.block(READY), 1, label="tell that the container is created")
+    w.call("write", hold.ready, w.block(READY), 1, label="report that the container is created")
     w.call("read", go, w.block(bytes(8)), 1, label=WAIT_LABEL, least=1)
     if not waits_filtered:
         _filter_calls(w, process, seccomp, None)
@@ -237,7 +237,7 @@ def _filter_calls(w: Writer, process: Process, seccomp: Filter, hold: Hold | Non
     flags = seccomp.flags | (n.SECCOMP_FILTER_FLAG_NEW_LISTENER if seccomp.listener else 0)
     w.call("seccomp", n.SECCOMP_SET_MODE_FILTER, flags, program, label="install the seccomp filter")
     if seccomp.listener and hold is not None:
-        w.call("write", hold.ready, w.block(LISTENER), 1, label="tell of the seccomp listener")
+        w.call("write", hold.ready, w.block(LISTENER), 1, label="announce the seccomp listener")
         w.call("read", hold.ready, w.block(bytes(8)), 1, label="hand over the seccomp listener")
     if hold is not None and not process.no_new_privileges:
         _set_capabilities(w, process)

@@ -8,9 +8,9 @@
  * the child's pid before it continues, so a short-lived thread does the cloning.
  *
  * A child that joins a running container, whose processes may be hostile, or that waits a long time before execve, gets
- * a copy of our memory instead. It immediately unmaps all but the 50 kB or so that it runs on; otherwise every page that
- * we change meanwhile would be duplicated for each waiting child. A process that creates many such children avoids most
- * of the copying with `keep_from_children`.
+ * a copy of our memory instead. It immediately unmaps all but the 50 kB or so that it runs on; otherwise every page
+ * that we change meanwhile would be duplicated for each waiting child. A process that creates many such children avoids
+ * most of the copying with `keep_from_children`.
  */
 
 #define PY_SSIZE_T_CLEAN
