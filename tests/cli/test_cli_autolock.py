@@ -1,4 +1,4 @@
-"""`init --autolock`, `update --autolock`, `unlock`, `unlock-key`: Docker's words, and no key where it can be seen."""
+"""`init --autolock`, `update --autolock`, `unlock`, `unlock-key`: Docker's messages, and the key is never exposed."""
 
 import json
 from collections.abc import Iterator

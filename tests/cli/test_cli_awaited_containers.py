@@ -25,7 +25,7 @@ NAME = "web.1.task1"
 
 
 class Node(runtime_pb2_grpc.RuntimeServicer):
-    """A runtime and its agent's journal; one of `steps` is taken after each look for the container."""
+    """A fake runtime and its agent's journal; one of `steps` runs after each poll for the container."""
 
     def __init__(self, journal: Journal) -> None:
         self.journal = journal

@@ -1,4 +1,4 @@
-"""`pyswarm backup` and `restore`: keys."""
+"""Key handling of `pyswarm backup` and `restore`."""
 
 import errno
 import os
@@ -39,7 +39,7 @@ def test_a_key_is_told_before_its_backup_replaces_an_older_one(
 
 
 def test_a_file_that_holds_no_key_is_refused(pyswarm: Any, tmp_path: Path) -> None:
-    """The backup itself, say: the two are easily exchanged."""
+    """For example the backup itself: the two files are easily swapped."""
     (tmp_path / "backup").write_bytes(b"PYSWARMB\x00\xff\xfe")
     words = ("--key-file", str(tmp_path / "backup"), str(tmp_path / "backup"))
     assert "this is not the key of a backup" in pyswarm.fails("restore", *words)

@@ -33,7 +33,7 @@ class FakeRuntime(runtime_pb2_grpc.RuntimeServicer):
         self.calls: list[Any] = []
         self.readings = 0
         self.stopping = asyncio.Barrier(1)
-        """So many calls to stop a container must be under way before one is answered."""
+        """How many stop calls must be in progress before any of them returns."""
         self.to_be_removed: list[str] = []
 
     async def ListContainers(self, request: Any, context: Any) -> pb.ListContainersResponse:

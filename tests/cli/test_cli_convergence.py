@@ -1,4 +1,4 @@
-"""When a service has become what was asked for, and when waiting longer is pointless."""
+"""When a service counts as converged, and when the wait fails."""
 
 from typing import Any
 
@@ -125,7 +125,7 @@ def test_a_task_that_ends_well_and_is_not_restarted_is_done() -> None:
         pytest.param(RestartPolicy(), 3, True, id="three are not"),
         pytest.param(RestartPolicy(RestartCondition.NONE), 1, True, id="one that is not restarted"),
         pytest.param(RestartPolicy(max_attempts=1), 2, True, id="all attempts used"),
-        pytest.param(RestartPolicy(max_attempts=9), 3, True, id="more attempts than patience"),
+        pytest.param(RestartPolicy(max_attempts=9), 3, True, id="more attempts than FAILURES_MAX"),
     ],
 )
 def test_tasks_that_keep_failing_end_the_wait(restart: RestartPolicy, failures: int, gives_up: bool) -> None:
@@ -218,7 +218,7 @@ def test_the_status_of_an_earlier_update_says_nothing() -> None:
 
 
 def test_tasks_that_a_paused_update_leaves_as_they_are_are_not_waited_for() -> None:
-    """Scaled meanwhile, or deployed again as it is: what it waits for will not come."""
+    """The service was scaled meanwhile, or redeployed unchanged: the replacements will never come."""
     status = UpdateStatus(UpdateState.PAUSED, started_at=50, message="task t9 failed")
     web = replace(a_service("web", spec_version=2), update_status=status)
     goal = Goal("web", "web", baseline=status)

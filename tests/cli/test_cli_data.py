@@ -1,4 +1,4 @@
-"""A service whose node with its data is away says so where people look, and what ends the wait does."""
+"""A service whose data is on an unavailable node shows that in its status, and the suggested remedy ends the wait."""
 
 from collections.abc import Iterator
 from typing import Any

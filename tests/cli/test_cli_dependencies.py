@@ -1,4 +1,4 @@
-"""A stack whose services depend on each other: planned, deployed in that order, and told what waits for what."""
+"""A stack whose services depend on each other: planned, deployed in that order, and its waits reported."""
 
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,4 +1,4 @@
-"""`--host` means there: what can only act on the machine where it is typed refuses, and touches nothing here."""
+"""Commands that can only act on the local machine reject `--host`, and change nothing locally."""
 
 from typing import Any
 

@@ -1,4 +1,4 @@
-"""Where the output of a service's tasks goes, as the command line gives, changes and shows it."""
+"""Setting, changing and showing a service's log driver on the command line."""
 
 import json
 from typing import Any

@@ -1,4 +1,4 @@
-"""Following logs goes on under another leader: no line is lost, and none is told twice."""
+"""Following logs continues after a leader change: no line is lost or duplicated."""
 
 from collections.abc import AsyncIterator
 from contextlib import suppress

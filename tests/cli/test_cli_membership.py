@@ -1,4 +1,4 @@
-"""`init`, `join`, `join-token`, `leave`, `info`, `version`: through pyswarmd, and what they say when it fails."""
+"""`init`, `join`, `join-token`, `leave`, `info`, `version`: their requests to pyswarmd, and their errors."""
 
 import json
 import os

@@ -1,4 +1,4 @@
-"""What the managers say of paths that nodes lack is told before a deploy, and never keeps it from being done."""
+"""The managers' warnings about paths that nodes lack are printed before a deploy, and never block it."""
 
 from typing import Any
 
@@ -27,7 +27,7 @@ class Needs(needs_pb2_grpc.NeedsServicer):
     ("flags", "failure", "told"),
     [
         pytest.param(BIND, None, "Warning: asked with 0 services\n", id="before anything is created"),
-        pytest.param((), None, "", id="nobody is asked about a service that needs nothing"),
+        pytest.param((), None, "", id="no request for a service without requirements"),
         pytest.param(BIND, PermissionDenied("it is open to nobody"), "", id="an older manager is passed over"),
     ],
 )

@@ -1,4 +1,4 @@
-"""`pyswarm network …`, and networks wherever else the command line shows them, against managers that only tell."""
+"""`pyswarm network …`, and networks in other commands' output, against managers with canned responses."""
 
 import json
 import os

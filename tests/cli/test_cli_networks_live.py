@@ -1,4 +1,4 @@
-"""Networks from the command line to a whole manager in memory, and from a worker to a manager's door."""
+"""Network commands against a whole manager in memory, and from a worker to a manager's TLS listener."""
 
 import asyncio
 import json

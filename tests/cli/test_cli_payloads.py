@@ -81,7 +81,7 @@ def test_a_service_is_given_secrets_and_they_are_taken_out_again(pyswarm: Any, c
 
 
 def test_a_secrets_name_means_its_newest_version_when_it_is_taken_out(pyswarm: Any, control: Any) -> None:
-    """After a rotation a service has `key.2`; who takes `key` out must not keep it."""
+    """After a rotation a service has `key.2`; removing `key` must remove that."""
 
     def held() -> list[str]:
         (service,) = control.services.values()

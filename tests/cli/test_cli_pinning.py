@@ -1,4 +1,4 @@
-"""Services run the image that their tag stood for when they were written."""
+"""Services are pinned to the digest that their tag resolved to when they were written."""
 
 import asyncio
 from collections.abc import Iterator

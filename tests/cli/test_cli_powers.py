@@ -1,4 +1,4 @@
-"""The flags that give a service's containers more than the usual."""
+"""Service flags for privileges, devices and cgroup tuning."""
 
 from pathlib import Path
 from typing import Any

@@ -1,4 +1,4 @@
-"""The command as a process of its own: closed, full and broken streams, other encodings, signals."""
+"""The CLI as a separate process: closed, full and broken streams, other encodings, signals."""
 
 import asyncio
 import fcntl
@@ -95,7 +95,7 @@ def unread(pipe: IO[bytes]) -> int:
 def test_a_command_ends_though_nobody_reads_what_it_prints(number: int) -> None:
     with subprocess.Popen([sys.executable, "-c", FLOOD], stdout=subprocess.PIPE) as flood:
         assert flood.stdout is not None
-        # Only once it is kept in the kernel: Python does not hear a signal that comes just before.
+        # Wait until it blocks in the kernel: Python misses a signal that arrives just before.
         while unread(flood.stdout) < fcntl.fcntl(flood.stdout, fcntl.F_GETPIPE_SZ):
             os.sched_yield()
         flood.send_signal(number)

@@ -1,4 +1,4 @@
-"""Commands that write follow what becomes of it, and end with the truth."""
+"""Commands that change a service follow its progress, and exit with the real outcome."""
 
 import os
 import signal

@@ -1,4 +1,4 @@
-"""`pyswarm raft …`: the group's worth, the rows, and the exit status; a data key rotated."""
+"""`pyswarm raft …`: the quorum summary, the member rows, the exit status, and data key rotation."""
 
 import json
 from collections.abc import Iterator

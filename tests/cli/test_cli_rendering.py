@@ -1,4 +1,4 @@
-"""Words for moments and sizes, tables, and redrawing in place."""
+"""Formatting of times, sizes and tables, and redrawing in place."""
 
 import io
 

@@ -26,7 +26,7 @@ from pyswarm.proto.v1 import control_pb2 as pb
 
 @pytest.fixture
 def web(control: Any, monkeypatch: pytest.MonkeyPatch) -> Any:
-    """A service with a running task, a starting one with a history, on two nodes, at the moment 1000."""
+    """A service with a running task and a starting one with a history, on two nodes, at time 1000."""
     monkeypatch.setattr(SystemClock, "now", lambda self: 1000.0)
     service = a_service("web", replicas=2, image="r:5000/web:2", ports=(a_port(),), spec_version=2)
     service = replace(service, id="webservice0123456789", version=7)
@@ -459,7 +459,7 @@ def test_adding_what_is_there_changes_nothing_and_restarts_nothing(pyswarm: Any,
 
 
 def test_a_change_is_written_though_the_managers_have_noted_something_meanwhile(pyswarm: Any, control: Any) -> None:
-    """As that the update of just before has begun."""
+    """For example, that the previous update has started."""
     web = a_service("web", replicas=1)
     control.add(web)
     begun = replace(web, version=7, update_status=UpdateStatus(UpdateState.UPDATING, started_at=1))

@@ -1,4 +1,4 @@
-"""The flags about what a container sees around it, and those of Docker's that we do not carry out."""
+"""Service flags for DNS, hosts, groups, sysctls and ulimits, and Docker's flags that are not supported."""
 
 from typing import Any
 
@@ -101,7 +101,7 @@ def test_what_makes_no_sense_is_refused(pyswarm: Any, control: Any, flags: tuple
 @pytest.mark.parametrize("flag", ["--credential-spec", "--isolation"])
 def test_an_option_that_we_do_not_carry_out_is_refused_by_name(pyswarm: Any, control: Any, flag: str):
     said = pyswarm.run(*CREATE, flag, "1", "web:1")
-    assert said.status == 125, "as for an option that nobody knows"
+    assert said.status == 125, "as for an unknown option"
     assert f"{flag} is not supported" in said.err
 
 

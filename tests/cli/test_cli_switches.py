@@ -1,4 +1,4 @@
-"""Options as Docker takes them: scripts say `--detach=false` and `-c=FILE`."""
+"""Docker's option syntax, which scripts use: `--detach=false` and `-c=FILE`."""
 
 from collections.abc import Iterator
 from pathlib import Path

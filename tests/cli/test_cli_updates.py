@@ -1,4 +1,4 @@
-"""The flags of updates and restarts beyond those of Docker, and updates held by people."""
+"""Update and restart flags beyond Docker's, and pausing and resuming an update."""
 
 from typing import Any
 

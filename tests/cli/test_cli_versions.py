@@ -32,7 +32,7 @@ def test_a_rotation_updates_the_services_that_use_it(pyswarm: Any, manager: Live
 
 def test_pruning_asks_before_it_removes_what_is_no_old_version(pyswarm: Any, manager: LiveManager):
     pyswarm.ok("secret", "rotate", "key", "-", input="two")
-    assert pyswarm.ok("secret", "prune") == ""  # a rotation prunes by itself what nobody uses
+    assert pyswarm.ok("secret", "prune") == ""  # a rotation already prunes unused versions
     assert pyswarm.ok("secret", "ls", "--format", "{{.Name}}") == "key.2\n"
     assert pyswarm.run("secret", "prune", "--all", input="n\n").status != 0
     assert pyswarm.ok("secret", "prune", "--all", "--force") == "key.2\n"

@@ -1,4 +1,4 @@
-"""`pyswarm volume …`, against a runtime on a real socket, and what services say of volumes."""
+"""`pyswarm volume …` against a runtime on a real socket, and volume mounts of services."""
 
 import json
 from collections.abc import Iterator

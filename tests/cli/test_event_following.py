@@ -1,4 +1,4 @@
-"""Listening to events goes on when who tells them is restarted: each is told once."""
+"""Following events continues across a restart of their source, and delivers each event once."""
 
 from collections.abc import AsyncIterator
 

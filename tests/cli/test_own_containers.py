@@ -1,4 +1,4 @@
-"""`pyswarm run` and its kin on a real node that has no cluster."""
+"""`pyswarm run` and the other standalone container commands, on a real node without a cluster."""
 
 import json
 import subprocess

@@ -1,4 +1,4 @@
-"""Keys of files in the place of an agent, as OpenSSH's own programs see them."""
+"""Key files served as an SSH agent, checked with OpenSSH's own programs."""
 
 import asyncio
 import os

@@ -1,4 +1,4 @@
-"""How little a command loads before it asks: every command of a person waits for it."""
+"""Startup cost: commands import little before their first request, because the user waits for it."""
 
 import subprocess
 import sys

@@ -1,4 +1,4 @@
-"""Freed memory is used again while an archive passes, and not kept afterwards."""
+"""Freed memory is reused while an archive is streamed, and released afterwards."""
 
 import subprocess
 import sys

@@ -1,4 +1,4 @@
-"""The engine's way to a manager that has only just begun to listen."""
+"""The engine's channel to a manager that has only just started listening."""
 
 import tempfile
 from pathlib import Path
@@ -22,7 +22,7 @@ async def refusal_of(node: Node) -> SwarmError:
 
 async def test_a_call_right_after_unlock_does_not_inherit_the_failure_of_one_before() -> None:
     with tempfile.TemporaryDirectory() as root:
-        # gRPC lets go of a closed channel's attempts when it comes to it: the other engine stands for that time.
+        # gRPC releases a closed channel's connection attempts lazily: the other engine simulates that delay.
         node, other = (Node(NodePaths(Path(root))) for _ in range(2))
         node.paths.run.mkdir(parents=True)
         assert [isinstance(await refusal_of(each), Unreachable) for each in (other, node)] == [True, True]

@@ -1,4 +1,4 @@
-"""The engine as a real pyswarmd keeps it: over TCP, with the cluster's events, mounted, and in Docker's place."""
+"""The engine under a real pyswarmd: over TCP, with cluster events, mounted in a container, and at Docker's path."""
 
 import json
 from pathlib import Path

@@ -1,4 +1,4 @@
-"""What the flags of `run` make of a container."""
+"""How the flags of `run` map to a container's spec."""
 
 import shlex
 

@@ -1,4 +1,4 @@
-"""What is made of a client's options and lists, and what it is told."""
+"""Parsing of a client's Solve options and file listings, and the status messages that it gets."""
 
 import stat
 from contextlib import suppress

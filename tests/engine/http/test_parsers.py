@@ -1,4 +1,4 @@
-"""Whatever a client sends is understood or refused, and nothing else."""
+"""Fuzz tests: whatever a client sends is either parsed or rejected, never an internal error."""
 
 import asyncio
 from contextlib import suppress

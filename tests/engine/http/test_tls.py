@@ -1,4 +1,4 @@
-"""Who is served over TCP: whoever has a client's certificate, and nobody else."""
+"""Over TCP, only clients with a client certificate are served."""
 
 import asyncio
 import shutil
@@ -49,8 +49,8 @@ async def heard(port: int, files: tuple[Path, ...]) -> bytes:
     ("client_ca", "served"),
     [
         pytest.param("", "a client's", id="the cluster's CA"),
-        pytest.param("docker-api/ca.pem", "a client's", id="the cluster's, named as one's own"),
-        pytest.param("others/ca.pem", "another CA's", id="one's own"),
+        pytest.param("docker-api/ca.pem", "a client's", id="the cluster's CA, configured as a custom one"),
+        pytest.param("others/ca.pem", "another CA's", id="a custom CA"),
     ],
 )
 async def test_one_kind_of_certificate_is_served(tmp_path: Path, client_ca: str, served: str) -> None:
@@ -83,7 +83,7 @@ def serial_of(folder: Path) -> str:
         pytest.param("{lost}  # a laptop\n", ["new"], id="one by its serial"),
         pytest.param("only {new}", ["new"], id="all but one"),
         pytest.param("only {new}\nonly {lost}\n{lost}", ["new"], id="one that is named both ways"),
-        pytest.param("{lost}\nalice\n", [], id="a line that cannot be read lets nobody in"),
+        pytest.param("{lost}\nalice\n", [], id="an unreadable line rejects all clients"),
     ],
 )
 async def test_certificates_are_revoked_without_a_restart(tmp_path: Path, text: str, served: list[str]) -> None:

@@ -1,4 +1,4 @@
-"""Routes in front of a runtime that the test plays, and no worker."""
+"""Routes against a fake runtime, without a worker."""
 
 import base64
 from collections.abc import AsyncIterator
