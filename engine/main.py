@@ -1,6 +1,6 @@
 """`pyswarm-engine`, the Docker Engine API of a node.
 
-   pyswarm-engine [--root ROOT]
+    pyswarm-engine [--root ROOT]
 
 pyswarmd starts it when the first client connects, and passes it the listening sockets as in systemd's socket
 activation. It exits on SIGTERM, or after a long time without clients.

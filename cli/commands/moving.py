@@ -114,7 +114,7 @@ def _not_stopped(listed: TaskList, left: Sequence[Task], extra_seconds: float) -
     limit, task = extra_seconds + longest + STOP_SLACK_SECONDS, left[0]
     others = f" (and {len(left) - 1} more)" if left[1:] else ""
     node = listed.hostname(task.node_id)
-    reason = task.status.err or wait_reason(task) or "it has not been told to stop yet"
+    reason = task.status.err or wait_reason(task) or "it has not been asked to stop yet"
     if (holder := listed.nodes.get(task.node_id)) is not None and holder.status.state is not NodeState.READY:
         reason = f"the node is {holder.status.state.name.lower()}"
     error = FailedPrecondition(

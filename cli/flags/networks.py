@@ -32,7 +32,9 @@ def new_network(name: str, flags: Flags) -> NetworkSpec:
     if flags["ipam_driver"] != "default":
         raise InvalidArgument(
             f"--ipam-driver {flags['ipam_driver']} is not supported: the managers hand out all addresses",
-            remedy="Leave it out: --subnet, --ip-range and --aux-address say which they may take.",
+            remedy=(
+                "Leave it out: use --subnet, --ip-range and --aux-address to control which addresses are allocated."
+            ),
         )
     return NetworkSpec(
         name=name,

@@ -32,8 +32,8 @@ def leaving_note(leaving: Leaving) -> str:
     when = f"in {size(left)}" if left > 0 else "which it has passed"
     which = f"{len(leaving.turns)} can, with {size(sum(leaving.turns.values()))}" if leaving.turns else "none can now"
     return (
-        f"{state} Old images leave at {leaving.mark_percent}% ({_SETTING}), {when}: {which}. "
-        "`pyswarm system df -v` tells of each."
+        f"{state} Old images leave at {leaving.mark_percent}% ({_SETTING}), {when}: {which}. Run `pyswarm "
+        "system df -v` for details."
     )
 
 

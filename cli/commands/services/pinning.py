@@ -94,7 +94,7 @@ def _choose(name: str, image: str, answer: str | SwarmError | None, kept: str | 
         return answer
     if answer is not None:
         so = "keeps the image that it has" if kept else "runs what each node gets for it"
-        say(f"Warning: cannot tell what {image} is now, so {name} {so}: {escape_message(answer.message)}")
+        say(f"Warning: failed to resolve {image} to a digest, so {name} {so}: {escape_message(answer.message)}")
     return kept or image
 
 
