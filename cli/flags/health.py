@@ -29,7 +29,7 @@ def _timing(prefix: str, what: str) -> tuple[Decorator, ...]:
 HEALTH_OPTIONS: tuple[Decorator, ...] = (
     click.option("--health-cmd", help="Command to run to check health"),
     click.option("--health-http", metavar="PORT/PATH", help="HTTP endpoint to request to check health"),
-    click.option("--health-tcp", metavar="PORT", help="TCP port to connect to to check health"),
+    click.option("--health-tcp", metavar="PORT", help="TCP port that must be open for the health check to pass"),
     *_timing("health", "health check"),
     click.option(
         "--health-start-period", type=DURATION, help="Start period in which failures do not count (default 0s)"
