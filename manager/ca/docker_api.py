@@ -50,7 +50,7 @@ def _host(text: str) -> x509.GeneralName:
         name = text.lower()
         if _CLUSTERS_OWN.fullmatch(name):
             raise InvalidArgument(
-                f"{text!r} is a name by which nodes know each other", remedy="Name the machine's address instead."
+                f"{text!r} is reserved for authentication between nodes", remedy="Name the machine's address instead."
             ) from error
         if not _HOST_NAME.fullmatch(name):
             raise InvalidArgument(f"{text!r} is neither a host name nor an IP address") from error

@@ -160,7 +160,7 @@ class EngineStep:
                 self._submit_waiting()
                 self.flush()
                 self._transport.flush()
-        except Exception as error:  # noqa: BLE001 - whatever broke in here, this member must not go on
+        except Exception as error:  # noqa: BLE001 - any error must stop this member
             self._fail(error)
 
     def _tick(self) -> None:
@@ -272,7 +272,7 @@ class EngineStep:
             self._guard.durable(self._clock.monotonic())
             self.flush()
             self._transport.flush()
-        except Exception as failure:  # noqa: BLE001 - (placeholder)
+        except Exception as failure:  # noqa: BLE001 - any error must stop this member
             self._fail(failure)
             return
         if self._guard.may_commit or not self._core.otherNodes:
@@ -329,5 +329,5 @@ class EngineStep:
         try:
             self._guard.tell_news(self._clock.monotonic())
             self._plan_news()
-        except Exception as error:  # noqa: BLE001 - see `take`
+        except Exception as error:  # noqa: BLE001 - any error must stop this member
             self._fail(error)

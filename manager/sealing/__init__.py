@@ -1,1 +1,1 @@
-"""Sealing of bytes at rest: data keys, their wrapping key, AEAD frames."""
+"""Encryption at rest (sealing): data keys, the key that wraps them, and AEAD frames."""

@@ -1,12 +1,12 @@
-"""Keep a manager's keys: those that seal its data (DEK), and its certificate with the key of that.
+"""A manager's key file: its data encryption keys (DEK), and its certificate with the private key.
 
-One file, unique to the manager, mode 0600, wrapped by a KEK if there is one. A data key is made at the first start;
-after an exchange the older ones stay until no file needs them (sealer.py).
+One file per manager, mode 0600, wrapped by a key encryption key (KEK) if there is one. A data key is created at the
+first start; after a rotation, older ones stay until no file needs them (sealer.py).
 
-Without a KEK all lies open beside what it seals, as in Swarm without autolock: it then protects discarded journal files
-and backups that leave `sealing/` out. With one, the disk alone opens nothing, and makes nobody a manager. Which KEK it
-is, the cluster object says (autolock.py); the file remembers of which of its versions that was, so that an older one,
-as it comes along when the journal is read again, never brings an older key back.
+Without a KEK, the keys are stored in plaintext next to the data, as in Swarm without autolock. They then protect only
+discarded journal files and backups that omit `sealing/`. With a KEK, the disk alone reveals no data and grants no
+manager access. The KEK comes from the cluster object (autolock.py). The file records that object's version, so that
+replaying an older version from the journal never restores an older key.
 """
 
 import hmac
@@ -42,7 +42,9 @@ class KeyFileDamaged(Internal):
 
 
 class Kek(Struct, frozen=True):
-    """What wraps the data keys: 32 bytes, b"" when they lie open; `version` is the cluster object's that says so."""
+    """The key encryption key: 32 bytes, or b"" without autolock. `version` is that of the cluster object it
+    came from.
+    """
 
     key: bytes = b""
     version: int = 0
@@ -51,7 +53,7 @@ class Kek(Struct, frozen=True):
         return f"Kek(key={'…' if self.key else ''}, version={self.version})"
 
     def supersedes(self, other: "Kek") -> bool:
-        """Whether a manager that has `other` must take this one: it is another key, and newer."""
+        """Whether this key must replace `other`: it is different, and newer."""
         return self.version > other.version and not hmac.compare_digest(self.key, other.key)
 
 
@@ -59,17 +61,17 @@ NO_KEK = Kek()
 
 
 class _Own(Struct, frozen=True):
-    """`lay_open`: the key was on this disk unwrapped, so that a lock which keeps it is worth little."""
+    """`lay_open`: the private key was once on this disk in plaintext, so locking it does not protect it."""
 
     certificates: Certificates
     lay_open: bool = False
 
 
 class _KeyFile(Struct, frozen=True):
-    """`key` is the data keys behind each other, oldest first; `own` an encoded `_Own`, b"" for none. Under a KEK each
-    is nonce + AES-256-GCM of that.
+    """`key` is the concatenated data keys, oldest first; `own` is an encoded `_StoredCertificates`, or b"". Under a
+    KEK, each is stored as nonce + AES-256-GCM ciphertext.
 
-    `needs_rotation`: the newest data key once lay open on this disk.
+    `needs_rotation`: the newest data key was once on this disk in plaintext.
     """
 
     format: Literal[1]
@@ -81,7 +83,7 @@ class _KeyFile(Struct, frozen=True):
 
 
 class _Keys(Struct, frozen=True):
-    """What a key file holds, opened."""
+    """The decrypted content of a key file."""
 
     kek: Kek
     data_keys: tuple[bytes, ...]
@@ -93,14 +95,14 @@ class _Keys(Struct, frozen=True):
 
 
 class KeyFile:
-    """Holds a manager's keys and the KEK in memory and keeps the file as they are. Used from several threads."""
+    """Holds a manager's keys and the KEK in memory, and keeps the file in sync with them. Thread-safe."""
 
     def __init__(self, file: Path, keys: _Keys, *, entropy: Entropy) -> None:
         """Use `open_key_file`."""
         self._file = file
         self._keys = keys
         self._entropy = entropy
-        # Data keys are exchanged in the journal's thread, the others from other ones.
+        # Data keys are rotated in the journal's thread, the other keys in other threads.
         self._writing = threading.Lock()
         self.sealer = Sealer(*keys.data_keys, save=self.save)
 
@@ -110,38 +112,37 @@ class KeyFile:
 
     @property
     def needs_rotation(self) -> bool:
-        """Whether a new data key should be made because the newest lay on this disk unwrapped."""
+        """Whether the data key should be rotated because it was once on this disk in plaintext."""
         return self._keys.needs_rotation
 
     @property
     def certificates(self) -> Certificates | None:
-        """What this manager shows to others; None in a file of before managers had certificates of their own."""
+        """The manager's certificates; None in a file from before managers had separate ones."""
         return self._keys.own.certificates if self._keys.own is not None else None
 
     @property
     def needs_renewal(self) -> bool:
-        """Whether the certificate should be renewed because its key lay on this disk unwrapped."""
+        """Whether the certificate should be renewed because its key was once on this disk in plaintext."""
         return self._keys.own is not None and self._keys.own.lay_open
 
     def save(self, data_keys: Sequence[bytes]) -> None:
-        """Keep these data keys instead, wrapped as before. Blocking; they are on the disk when it returns."""
+        """Replace the data keys, wrapped as before. Blocks until they are on disk."""
         with self._writing:
             needs_rotation = self._keys.needs_rotation and data_keys[-1] == self._keys.data_keys[-1]
             self._keep(replace(self._keys, data_keys=tuple(data_keys), needs_rotation=needs_rotation))
 
     def save_certificates(self, certificates: Certificates, *, lay_open: bool = False) -> None:
-        """Keep this certificate and its key instead, wrapped as the rest. Blocking, as `save`.
+        """Replace the certificate and its key, wrapped like the rest. Blocking, like `save`.
 
-        `lay_open`: the key is or was on the disk elsewhere, in the open.
+        `lay_open`: the key is or was stored elsewhere on the disk in plaintext.
         """
         with self._writing:
             self._keep(replace(self._keys, own=_Own(certificates, lay_open and bool(self._keys.kek.key))))
 
     def rewrap(self, kek: Kek) -> None:
-        """Wrap the keys with another KEK, or none. Blocking; it is on the disk when it returns.
+        """Wrap the keys with another KEK, or none. Blocks until they are on disk.
 
-        That keys which lay open must be exchanged is written with the same stroke: a crash before they are does not
-        make a manager forget it.
+        The flags that mark exposed keys for rotation are written atomically with them, so they survive a crash.
         """
         with self._writing:
             keys = self._keys
@@ -180,12 +181,12 @@ def create_key_file(
     certificates: Certificates | None = None,
     entropy: Entropy = SYSTEM_ENTROPY,
 ) -> KeyFile:
-    """Make a new manager's keys and return them; what is there is of an attempt that was cut off.
+    """Create and return a new manager's keys, overwriting any left by an interrupted attempt.
 
     Args:
-        directory: `<manager state>/sealing`, made with mode 0700.
-        kek: wraps them from the beginning.
-        certificates: what the manager shows to others.
+        directory: `<manager state>/sealing`, created with mode 0700.
+        kek: wraps the keys from the start.
+        certificates: the manager's certificates.
     """
     own = _Own(certificates) if certificates is not None else None
     keys = _Keys(kek, (entropy.bytes(DATA_KEY_BYTES),), own=own)

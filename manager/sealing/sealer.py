@@ -1,13 +1,13 @@
-"""Derive the keys that seal a manager's files from its data key (DEK).
+"""Encrypt (seal) a manager's files, with per-file keys derived from its data encryption key (DEK).
 
-Every file has a random salt and its own key, so that no nonce is ever used twice under one key, whatever a
-crash or a restored backup did to counters. Frames are AES-256-GCM; where they lie is authenticated with them
-(the caller's header is the additional data), so frames cannot be moved, swapped between files or cut out of
-the middle. Where the data keys themselves are kept: keys.py.
+Every file has a random salt and a separate key, so that no nonce is reused under one key, whatever a crash or a
+restored backup did to counters. Frames use AES-256-GCM, and their position is authenticated (the caller's header is the
+additional data), so they cannot be moved, swapped between files or removed from the middle. keys.py stores the data
+keys.
 
-The data key can be exchanged while the manager runs. Files are sealed under the newest; a file's salt begins with the
-fingerprint of the key that it was made under, and an older key is kept for as long as such a file is there: one that
-went sooner would leave a journal that nobody can read (swarm mistake 15).
+The data key can be rotated while the manager runs. New files use the newest key. A file's salt begins with the
+fingerprint of its data key, and an older key is kept as long as such a file exists; dropping it sooner would leave an
+unreadable journal (swarm mistake 15).
 """
 
 import threading
@@ -59,21 +59,21 @@ class FileSealer:
 
 
 class KeysUnchanged(OSError):
-    """New keys could not be written, and those from before are on the disk."""
+    """New keys could not be written; the previous ones are still on disk."""
 
 
 class Sealer:
-    """Holds the data keys in memory; never shows them. Used from several threads: the keys are exchanged as a whole."""
+    """Holds the data keys in memory and never reveals them. Thread-safe: the key list is replaced as a whole."""
 
     def __init__(self, *data_keys: bytes, save: Callable[[Sequence[bytes]], None] = lambda _: None) -> None:
-        """`data_keys`, the oldest first; `save` brings them to the disk and returns when they are there."""
+        """`data_keys` are oldest first; `save` returns once it has written them to disk."""
         assert data_keys, "a manager has a data key"
         assert all(len(key) == DATA_KEY_BYTES for key in data_keys), "a data key has 256 bits"
         self._keys = data_keys
         self._save = save
         self._by_fingerprint = {_fingerprint(key): key for key in data_keys}
         self._live: list[ref[FileSealer]] = []
-        """Of the files that somebody may be writing or reading."""
+        """The sealers of files that may still be open for writing or reading."""
         self._lock = threading.Lock()
 
     @property
@@ -114,7 +114,7 @@ class Sealer:
 
         Blocking. An older key that is on the disk still is harmless; one that is needed and gone is not.
         """
-        # First who is at work, then the files: one that is finished in between is found among these.
+        # Check open files first, then the disk: a file that is finished in between is found on disk.
         with self._lock:
             needed = {sealer.fingerprint for live in self._live if (sealer := live()) is not None}
         needed.update(salt[:FINGERPRINT_BYTES] for salt in salts())

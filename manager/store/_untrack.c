@@ -8,8 +8,8 @@ PyDoc_STRVAR(untrack_young_doc,
 "Have the collector forget those objects of its youngest generation that are exactly of one of these types; return how\n"
 "many there were.");
 
-/* The list of objects must be gone before another thread runs, so it never leaves this function: with a reference more,
-   a tuple that the other thread is at making cannot grow (SystemError). */
+/* The list of objects must be freed before another thread runs, so it never leaves this function: with the extra
+   reference, a tuple that the other thread is building could not be resized (SystemError). */
 static PyObject *untrack_young(PyObject *module, PyObject *types)
 {
     (void)module;
@@ -29,7 +29,7 @@ static PyObject *untrack_young(PyObject *module, PyObject *types)
         PyObject *object = PyList_GET_ITEM(objects, at);
         for (Py_ssize_t kind = 0; kind < kinds; kind++)
             if ((PyObject *)Py_TYPE(object) == PyTuple_GET_ITEM(types, kind)) {
-                /* It may be off the lists already, and may be freed later as if it were on them. */
+                /* Safe if it is already untracked, and deallocation accepts an untracked object. */
                 PyObject_GC_UnTrack(object);
                 found++;
                 break;

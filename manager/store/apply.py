@@ -1,14 +1,14 @@
-"""Turn committed entries into state: deterministic, all or nothing, exactly once (pure).
+"""The state machine's apply step: deterministic, atomic and exactly once per committed entry (pure).
 
-Every manager applies the same bytes in the same order and must end in the same state, so nothing here reads
-a clock, draws a number or depends on the order of a set. An entry that cannot be applied changes nothing
-and has an outcome that says why. One that cannot be read may be a newer version's: a manager that passed it over
-would go on with holes, and hand them on once it leads, so it stops. Only what its own author could not have read
-either changes nothing anywhere.
+Every manager applies the same bytes in the same order and must reach the same state, so nothing here reads a clock,
+draws a random number or depends on set order. An entry that cannot be applied changes nothing, and its outcome gives
+the reason. An undecodable entry may come from a newer version. A manager that skipped it would continue with incomplete
+state and spread that once it leads, so it stops instead. An entry is skipped, on every manager, only if its author
+could not have decoded it either.
 
-Exactly once: a writer numbers its entries, and when it cannot know whether one was committed it proposes the
-same number again. The state remembers the outcome of every entry its writer may still ask for (an entry
-carries the number below which its writer has settled everything) and answers a repeated one with it.
+Exactly once: a writer numbers its entries, and proposes the same number again when it cannot know whether one was
+committed. The state stores the outcome of every entry that its writer may still retry (an entry carries the number
+below which its writer has settled everything), and returns that outcome for a duplicate.
 """
 
 from collections.abc import Iterable
@@ -28,16 +28,16 @@ from pyswarm.proto.model.objects import Object
 from pyswarm.proto.model.strict import Struct
 
 MAX_WRITERS: Final = 256
-"""Writers remembered. Each start of a manager makes one; the one that wrote longest ago is forgotten first."""
+"""Writers remembered. Each manager start creates one; the least recently active is evicted first."""
 
 MAX_OUTCOMES: Final = 4096
 """Outcomes remembered of one writer: more than it may have in flight (`writer.MAX_IN_FLIGHT`)."""
 
 
 class Entry(Struct, frozen=True, array_like=True):
-    """What is proposed: one writer's changes. Numbers below `settled_below` will never be proposed again.
+    """A proposal: one writer's changes. Numbers below `settled_below` will never be proposed again.
 
-    `form` names the definitions that they were written by (digest.py).
+    `form` is the hash of the schema that they were encoded with (digest.py).
     """
 
     client_id: str
@@ -64,13 +64,13 @@ class Refused(Struct, frozen=True, tag="conflict"):
 
 
 class Invalid(Struct, frozen=True, tag="invalid"):
-    """The entry can fit no state, or nobody can read it."""
+    """The entry is invalid in every state, or cannot be decoded by any manager."""
 
     message: str
 
 
 class Forgotten(Struct, frozen=True, tag="forgotten"):
-    """A copy of an entry that was settled, or pushed out of the table: whether it took effect is not known any more."""
+    """A duplicate of an entry that was settled or evicted from the table; whether it took effect is no longer known."""
 
 
 Outcome = Applied | Refused | Invalid | Forgotten
@@ -94,7 +94,7 @@ class State(Struct, frozen=True):
 EMPTY: Final = State(Snapshot(), Map())
 
 UNREADABLE: Final = (msgspec.MsgspecError, ValueError, OverflowError, RecursionError)
-"""All that decoding bytes of unknown origin raises: text that is no UTF-8 is a plain ValueError."""
+"""All exceptions from decoding untrusted bytes; invalid UTF-8 raises a plain ValueError."""
 
 _entry_encoder = msgspec.msgpack.Encoder()
 _entry_decoder = msgspec.msgpack.Decoder(Entry)
@@ -150,8 +150,8 @@ def apply_entry(state: State, index: int, payload: bytes) -> tuple[State, Outcom
     except InvalidChanges as error:
         view, outcome = _at(state.view, index), Invalid(error.message)
     except (TypeError, ValueError, LookupError, AttributeError) as error:
-        # A fault of ours that this entry brings out: refusing it everywhere beats every manager dying of it
-        # again at each start. The step is pure, so nothing has been half done.
+        # The entry triggers a bug. Rejecting it on every manager is better than all of them crashing on it at each
+        # start. The step is pure, so nothing is partly applied.
         view, outcome = _at(state.view, index), Invalid(f"entry {index} cannot be applied: {error!r}")
     check_readable(view)
     writers = _remember(state.writers, known, entry, index, outcome)
@@ -177,7 +177,7 @@ def _remember(
         draft[entry.sequence] = outcome
         outcomes = draft.finish()
     if len(outcomes) > MAX_OUTCOMES:
-        # Moving the mark keeps the promise: a copy of what is pushed out is refused, never applied twice.
+        # Raising the mark preserves exactly-once: a duplicate of the evicted entry is rejected, not applied again.
         oldest = min(outcomes)
         outcomes, settled_below = outcomes.delete(oldest), oldest + 1
     writers = writers.set(entry.client_id, WriterRecord(index, settled_below, outcomes))
@@ -187,7 +187,9 @@ def _remember(
 
 
 def _settled(known: WriterRecord, settled_below: int) -> Iterable[int]:
-    """Return the numbers to forget: a walk over the few that are new, or over all that are kept."""
+    """Return the sequence numbers to evict, scanning the newly settled range or the stored ones, whichever
+    is smaller.
+    """
     if settled_below - known.settled_below <= len(known.outcomes):
         return range(known.settled_below, settled_below)
     return [sequence for sequence in known.outcomes if sequence < settled_below]
@@ -203,9 +205,9 @@ def _passed_by(state: State, index: int) -> State:
 
 
 def state_digest(state: State, objects_tally: int | None = None) -> str:
-    """Return a fingerprint of the whole state: equal on every manager that has applied the same entries.
+    """Return a hash of the whole state, which is equal on every manager that has applied the same entries.
 
-    With the tally of its objects it costs as much as what is remembered of writers, without it a walk over them all.
+    Given the objects' tally, it hashes only the writer records; otherwise it scans all objects.
     """
     if objects_tally is None:
         objects_tally = tally(state_objects(state))

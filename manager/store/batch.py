@@ -1,7 +1,7 @@
-"""Cut a long list of changes into parts that each fit one entry (pure).
+"""Split a long list of changes into parts that each fit one Raft entry (pure).
 
-Only for changes that need not take effect together: each part applies or is refused by itself. writer.py writes parts
-side by side; whoever needs all or nothing gives `Writer.write` one list, and is told when it is too large.
+Only for changes that need not be atomic: each part is applied or rejected independently. writer.py writes parts
+concurrently. A caller that needs atomicity passes one list to `Writer.write`, and gets an error if it is too large.
 """
 
 from collections.abc import Iterator, Sequence
@@ -15,7 +15,7 @@ from pyswarm.manager.store.conflict import Conflict
 from pyswarm.proto.errors import InvalidArgument
 
 CHANGES_PER_PART: Final = 200
-"""Objects changed by one part at most (as SwarmKit's batches): what is applied in one go holds up everything else."""
+"""The most objects changed by one part (as in SwarmKit's batches): applying a part blocks everything else."""
 
 PART_BYTES: Final = 512 * 1024
 """Encoded changes in one part at most, one large change excepted: far below what an entry may hold."""
@@ -24,8 +24,9 @@ ENTRY_BYTES_MAX: Final = 1_572_864
 """Largest entry, and so the largest list of changes that can take effect together. What consensus accepts."""
 
 TOGETHER_BYTES: Final = ENTRY_BYTES_MAX - 16 * 1024
-"""Encoded changes in a part of such as need each other: what the writer adds to them (moments, whose they are) still
-fits the entry."""
+"""The most encoded bytes in a part whose changes must be atomic. Leaves space for what the writer adds (timestamps,
+writer id).
+"""
 
 _encoder = msgspec.msgpack.Encoder()
 
@@ -41,21 +42,21 @@ class EntryTooLarge(InvalidArgument):
 
 
 class Overtaken(Struct, frozen=True):
-    """A part of which nothing was written, because an object in it had moved."""
+    """A part that was not written, because one of its objects had changed concurrently."""
 
     changes: tuple[Change, ...]
     conflict: Conflict
 
 
 class Part(Struct, frozen=True):
-    """Changes that are written together, and as they are written."""
+    """Changes that are written together, and their encoding."""
 
     changes: tuple[Change, ...]
     encoded: msgspec.Raw
 
 
 class BatchOutcome(Struct, frozen=True):
-    """What became of a list written in parts: the highest version made (0: none), and the parts to decide again."""
+    """The result of a write in parts: the highest version written (0 for none), and the parts to decide again."""
 
     version: int
     overtaken: tuple[Overtaken, ...] = ()
@@ -78,7 +79,7 @@ def encoded(changes: Sequence[Change]) -> Part:
 
 def encoded_parts(changes: Sequence[Change], *, bytes_max: int = PART_BYTES) -> Iterator[Part]:
     """Yield `changes` in their order, in parts of at most `bytes_max` encoded if each fits."""
-    # One look at all of them, and at each one only when they do not fit.
+    # Encode all at once, and measure them individually only if they do not fit.
     whole = encoded(changes)
     if len(whole.encoded) <= bytes_max:
         yield whole

@@ -1,7 +1,7 @@
-"""A change is one create, update or delete in the store; a plan is what a decision asks for (pure).
+"""Changes (create, update, delete, expect) and plans, the output of a decision (pure).
 
-Each change names the version it was decided on. It is checked again when the entry is applied: if any
-check of an entry fails, none of its changes takes effect and the writer is told which object moved.
+Each change names the version that it was based on, which is checked again when the entry is applied. If any check in an
+entry fails, none of its changes takes effect, and the writer learns which object conflicted.
 """
 
 from typing import TypeVar
@@ -49,8 +49,8 @@ Change = Create | Update | Delete | Expect
 class Plan(Struct, frozen=True):
     """A decision's outcome: a value that can be logged, compared and shown.
 
-    `look_again_at` is a moment (seconds since the epoch) at which the same decision may come out
-    differently although nothing was written; None when only a write can change it.
+    `recheck_at` is a time (seconds since the epoch) at which the same decision may give a different result without any
+    write; None if only a write can change it.
     """
 
     changes: tuple[Change, ...] = ()
@@ -58,9 +58,9 @@ class Plan(Struct, frozen=True):
     why: str = ""
 
     def written(self, kind: type[Stored], version: int) -> Stored | None:
-        """Return the first object of `kind` that this plan wrote at `version`, None if it wrote none.
+        """Return the first object of `kind` that this plan wrote at `version`, or None.
 
-        Answers are made of it: by the time its writer is told, others may have changed or removed the object.
+        API responses use this, because by the time the write returns, others may have changed or removed the object.
         """
         for change in self.changes:
             if isinstance(change, Create | Update) and isinstance(change.object, kind):

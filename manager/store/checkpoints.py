@@ -1,8 +1,9 @@
-"""What a manager's state amounted to at fixed versions, and what it means when another's was not the same (pure).
+"""State hash checkpoints, and their comparison between managers to detect corruption (pure).
 
-Every manager applies the same entries, so at one version their digests are equal: if not, an apply was not
-deterministic, a restore lost something, or memory failed. Checkpoints are taken every so many versions, more often than
-snapshots, so that whatever enters a snapshot has been compared. Who asks the others: manager/member/agreement.py.
+Every manager applies the same entries, so their digests are equal at each version. A mismatch means a nondeterministic
+apply, a lossy restore or faulty memory. Checkpoints are taken at fixed version intervals, more often than snapshots, so
+that whatever enters a snapshot has been compared. manager/member/corruption_check.py fetches the other managers'
+checkpoints.
 """
 
 from collections import Counter, deque
@@ -20,7 +21,7 @@ class Checkpoint(Struct, frozen=True):
     version: int
     digest: str
     form: str = ""
-    """What the digest was taken of, and how (digest.py): digests of two forms cannot be compared."""
+    """The hash of the schema and digest algorithm (digest.py). Digests with different forms cannot be compared."""
 
 
 class Checkpoints:
@@ -54,10 +55,10 @@ class Disagreement(Struct, frozen=True):
 def find_disagreement(
     own: Sequence[Checkpoint], others: Mapping[str, Sequence[Checkpoint]], *, managers: int
 ) -> Disagreement | None:
-    """Compare at every version that others have reached as well; return the newest at which somebody differs.
+    """Compare at every version that others have reached too; return the newest at which a manager differs.
 
-    `others` maps node ids to checkpoints. None when nobody is known to differ. While managers are upgraded one by one,
-    each is compared with those of its own form.
+    `others` maps node ids to checkpoints. Returns None if no difference is known. During a rolling upgrade, each
+    manager is compared only with those of the same form.
     """
     found = {node: {(c.version, c.form): c.digest for c in checkpoints} for node, checkpoints in others.items()}
     for mine in sorted(own, key=lambda c: c.version, reverse=True):

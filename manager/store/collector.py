@@ -1,20 +1,21 @@
-"""Keep Python's garbage collector out of the store: while it works, the event loop stands still.
+"""Tune Python's garbage collector to skip the store, because a collection blocks the event loop.
 
-The collector looks for cycles, and the store has none: its maps hold text and records, and records hold no maps
-(`pyswarm.proto.model`). But a task costs some three nodes of persistent maps, and to look at one takes 3 microseconds,
-because what it points to lies anywhere in memory. With 150,000 tasks a collection takes 1.4 s, be it of the youngest
-generation alone: that one grows while tasks only change, since each new node takes the place of an old one.
+The collector looks for cycles, and the store has none: its maps hold strings and records, and records hold no maps
+(`pyswarm.proto.model`). But each task costs about three persistent map nodes, and visiting one takes 3 microseconds
+because of cache misses. With 150,000 tasks, a collection takes 1.4 s, even of the youngest generation alone: that
+generation grows as tasks change, since each new node replaces an old one.
 
-So whenever the collector is about to begin, the nodes that are new are taken off its lists. They are freed as ever,
-when nobody refers to them any more. Without the C extension (there was no compiler) it walks through them all.
+So just before each collection, new map nodes are untracked. Reference counting still frees them. Without the C
+extension (no compiler at build time), the collector visits them all.
 
-All else that is new is looked at once or twice, and from then on only with everything there is. Were it kept in the
-middle generation for longer, 300,000 objects would gather there when 5,000 agents come or 50,000 tasks are decided on,
-and to look at them takes 240 ms.
+Other new objects are visited once or twice, and after that only in full collections. If they stayed in the middle
+generation longer, 300,000 would accumulate there when 5,000 agents connect or 50,000 tasks are scheduled, and visiting
+them takes 240 ms.
 
-But the collector begins by itself when so many objects more were made than freed, and none are where new ones take the
-place of old ones: of tasks that change, or of the calls that thousands of agents wait in. A hundred thousand new
-objects may wait by then. So the store has it begin after some changes, and a manager does several times a second.
+The collector starts by itself only when allocations exceed deallocations by a threshold. That never happens while new
+objects replace old ones, as with changing tasks or the pending calls of thousands of agents, so a hundred thousand
+young objects can accumulate. The store therefore triggers a collection after a number of changes, and the manager does
+so several times a second.
 """
 
 import asyncio
@@ -37,18 +38,19 @@ else:
     IS_NATIVE = True
 
 THRESHOLDS = (5_000, 0, 10_000)
-"""So many new objects are looked at in a few milliseconds. All there are, in a fifth of a second where there are 5,000
-agents, so this is rare: most of what is made is freed without it."""
+"""This many young objects are visited in a few milliseconds. A full collection takes 0.2 s with 5,000 agents, so it is
+made rare; reference counting frees most objects anyway.
+"""
 
 COLLECT_SECONDS = 0.2
-"""5,000 agents say 1,000 times a second that they are there, and each time some ten objects are replaced."""
+"""5,000 agents send 1,000 heartbeats a second, and each replaces about ten objects."""
 
 _NODES_OF_EACH_KIND = 1_000
-"""Objects enough for a map to have its sparse and its dense kind of node."""
+"""Enough keys for a map to contain both sparse and dense nodes."""
 
 
 def set_up_collector() -> None:
-    """Have this process collect garbage as a manager does. What is there by now stays for ever and is not looked at."""
+    """Apply a manager's GC settings to this process. Objects that exist by now are frozen and never visited."""
     gc.freeze()
     gc.set_threshold(*THRESHOLDS)
     if IS_NATIVE and _leave_store_out not in gc.callbacks:
@@ -56,12 +58,12 @@ def set_up_collector() -> None:
 
 
 def collect_new() -> None:
-    """Have the collector look at what was made since it did last."""
+    """Collect the young generations."""
     gc.collect(1)
 
 
 async def collect_now_and_then() -> None:
-    """Do so until cancelled."""
+    """Collect the young generations periodically, until cancelled."""
     while True:
         await asyncio.sleep(COLLECT_SECONDS)
         collect_new()
@@ -81,11 +83,11 @@ def _types_of_maps() -> tuple[type, ...]:
 _TYPES = (*_types_of_maps(), Group, Tables, Snapshot, Commit)
 
 _LEVELS = 3
-"""Of the maps' trees: a node has up to 32 others below it, so this far down there are some thousand of them at most."""
+"""Tree depth at which maps are split. A node has up to 32 children, so this yields at most a few thousand parts."""
 
 
 def apart(maps: Iterable[object]) -> list[object]:
-    """Return the trees that large persistent maps consist of, without what holds them together: to free one by one."""
+    """Return the subtrees of large persistent maps, without their parents, so that they can be freed one at a time."""
     parts = list(maps)
     for _ in range(_LEVELS):
         parts = [part for part in gc.get_referents(*parts) if isinstance(part, _TYPES)]

@@ -1,7 +1,7 @@
-"""What goes wrong when changes no longer fit the state they were decided on (pure).
+"""Errors for changes that cannot be applied to the current state (pure).
 
-`Conflict` is ordinary: somebody else wrote first, decide again. `InvalidChanges` is a fault of whoever
-made the list: it can fit no state at all.
+`Conflict` is normal: another writer got there first, so decide again. `InvalidChanges` is a bug in the caller: the list
+is invalid in every state.
 """
 
 from pyswarm.manager.store.kinds import Kind

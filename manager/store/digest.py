@@ -1,9 +1,8 @@
-"""Fingerprints of what is stored (pure).
+"""Hashes of stored objects and of the schema (pure).
 
-The tally of a set of objects is the sum of their fingerprints: what is replaced can be subtracted and its successor
-added (running_tally.py), so that comparing managers never costs a walk over a million objects. It is meant to bring
-faults of ours to light (an apply that is not deterministic, a restore that loses something), not to withstand someone
-who forges objects: whoever could propose them is a manager already.
+The tally of a set of objects is the sum of their fingerprints. A replaced object can be subtracted and its successor
+added (running_tally.py), so comparing managers never needs a scan of a million objects. It is meant to detect bugs (a
+nondeterministic apply, a lossy restore), not forgery: only a manager can propose objects.
 """
 
 import hashlib
@@ -23,15 +22,15 @@ TALLY_MASK: Final = (1 << TALLY_BITS) - 1
 # Deterministic: labels are one mapping whatever order they were written in.
 _encoder = msgspec.msgpack.Encoder(order="deterministic")
 
-# Found once: they are called for every object that changes.
+# Looked up once, because they are called for every object that changes.
 _encode, _digest, _number = _encoder.encode, hashlib.blake2s, int.from_bytes
 
 
 def as_released(record: Struct, encoded: bytes) -> bytes:
-    """Return a record's MessagePack with the head that format 1 gave it.
+    """Return a record's MessagePack encoding with the map header that format 1 used.
 
-    msgspec chooses the head of a map by how many members the class has, not by how many it writes: from 16 on three
-    bytes (map 16) in the place of one (fixmap). Services had fewer.
+    msgspec chooses a map's header by how many fields the class has, not by how many it writes: with 16 or more, three
+    bytes (map 16) instead of one (fixmap). In format 1, `Service` had fewer.
     """
     if type(record) is Service and encoded[0] == 0xDE and (written := encoded[2]) < 16:
         return bytes((0x80 | written,)) + encoded[3:]
@@ -48,11 +47,10 @@ def fingerprint(object: Object) -> int:
 
 @cache
 def form() -> str:
-    """Return a name for what fingerprints are taken of, and how.
+    """Return the "form": a hash of the object schema and the fingerprint algorithm.
 
-    Managers of two versions of pyswarm whose objects have not the same members never have the same fingerprints: only
-    those of one form say anything about each other. It is taken from the definition of the objects, and of changes to
-    them, so nobody has to think of it when one changes.
+    Versions of pyswarm whose objects have different fields never have equal fingerprints, so only fingerprints of the
+    same form are comparable. It is derived from the definitions of the objects and changes, and needs no manual update.
     """
     members = msgspec.json.encode(msgspec.json.schema(Change), order="sorted")
     return hashlib.blake2s(members + _digest().name.encode()).hexdigest()[:16]

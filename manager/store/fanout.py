@@ -1,8 +1,8 @@
-"""Who is to be told of which commit: subscriptions, found by what they asked for.
+"""Fan commits out to watch subscriptions, which are indexed by their selectors.
 
-A commit costs as much as the events in it and the subscriptions that get one of them: those that asked for other nodes,
-services or ids are never looked at. What the events of a commit are about is `aspects_of`; a subscription is filed
-under each of its selectors. Keeps no commits (history.py does) and no state.
+The cost of a commit depends only on its events and the subscriptions that receive one; subscriptions for other nodes,
+services or ids are never examined. `matching_selectors` yields the selectors that match an event, and a subscription is
+indexed under each of its selectors. This module stores no commits (history.py does) and no cluster state.
 """
 
 from collections import Counter
@@ -22,10 +22,10 @@ K = TypeVar("K")
 
 
 class Selector(Struct, frozen=True):
-    """Events of one kind: all of them, or those of one id, or those about one node's or service's objects.
+    """Selects events of one kind: all of them, those of one id, or those of one node's or service's objects.
 
-    `by` "" selects all of them, "id" one, anything else by an index of the kind (kinds.py): what an object is found by,
-    or was before the event.
+    `by` is "" for all, "id" for one object, or the name of an index of the kind (kinds.py). An index selector matches
+    the object's key before or after the event.
     """
 
     kind: Kind
@@ -38,13 +38,13 @@ Followers = dict[Subscription, None]
 
 
 class Fanout:
-    """The present subscriptions. Not safe against threads by itself: the store holds its lock."""
+    """The current subscriptions. Not thread-safe by itself: the store holds its lock."""
 
     def __init__(self) -> None:
         self._selectors: dict[Subscription, frozenset[Selector]] = {}
-        # Followers of whole kinds (the leader's loops) are few and want much: sorted out once for each set of kinds.
+        # Subscribers to whole kinds (the leader's loops) are few and get many events: filter once per set of kinds.
         self._broad: dict[frozenset[Selector], Followers] = {}
-        # The others are many and want little: found by what an event is about.
+        # The others are many and get few events: look them up by each event's selectors.
         self._narrow: dict[Selector, Followers] = {}
         self._ways_in_use: Counter[tuple[Kind, By]] = Counter()
 
@@ -52,7 +52,7 @@ class Fanout:
         return len(self._selectors)
 
     def add(self, subscription: Subscription, selectors: frozenset[Selector]) -> None:
-        """Have `subscription` told of what any of `selectors` selects."""
+        """Deliver the events that match any of `selectors` to `subscription`."""
         self._selectors[subscription] = selectors
         if _are_broad(selectors):
             self._broad.setdefault(selectors, {})[subscription] = None
@@ -72,7 +72,7 @@ class Fanout:
             self._ways_in_use[selector.kind, selector.by] -= 1
 
     def deliver(self, commit: Commit) -> None:
-        """Give each subscription those events of the commit that it asked for; forget those that cannot take more."""
+        """Deliver the commit's matching events to each subscription, and drop those whose queue is full."""
         lost = [
             subscription
             for part, followers in self._parts(commit)
@@ -83,7 +83,7 @@ class Fanout:
             self.remove(subscription)
 
     def fail_all(self, error: Overrun) -> None:
-        """Tell every subscription that it has to start again, and forget them."""
+        """Fail and drop every subscription; their readers have to start over."""
         subscriptions = list(self._selectors)
         for subscription in subscriptions:
             self.remove(subscription)
@@ -112,7 +112,7 @@ class Fanout:
 def select(commits: Iterable[Commit], selectors: frozenset[Selector]) -> Iterator[Commit]:
     """Yield the commits with those events that any of `selectors` selects; those that have none are left out."""
     kinds = {selector.kind for selector in selectors if not selector.by}
-    # Not by `aspects_of`: thousands of events are looked at in one go.
+    # Avoids `matching_selectors` for speed: thousands of events are filtered at once.
     narrow: dict[Kind, list[tuple[Callable[[Object], str], str]]] = {}
     for selector in selectors:
         if selector.by and selector.by in _VALUES[selector.kind]:
@@ -131,7 +131,7 @@ def _is_about(event: Event, wanted: Iterable[tuple[Callable[[Object], str], str]
 
 
 def aspects_of(event: Event, ways: Mapping[tuple[Kind, By], int]) -> Iterator[Selector]:
-    """Yield every selector that selects the event, of those `ways` of selecting that are used at all."""
+    """Yield every selector that matches the event, restricted to the indexes that are in use."""
     kind = event.kind
     for by, value_of in _VALUES[kind].items():
         if not ways.get((kind, by)):
@@ -166,4 +166,4 @@ _VALUES: Final[Mapping[Kind, Mapping[By, Callable[[Any], str]]]] = {
     }
     for kind in KINDS
 }
-"""What an object is found by, in each of the ways that its kind has."""
+"""For each kind and index, the function that returns an object's key."""

@@ -1,13 +1,13 @@
-"""What every manager of a cluster can read, also while they are upgraded one after the other (pure).
+"""Store format versions: what all managers can read during a rolling upgrade (pure).
 
-All managers apply the same entries, so none may hold what one of them does not know. `Cluster.format` says what they
-all know. A version that stores something new, or has an entry do something else than before, gets the next FORMAT and
-says in SINCE what came with it. Nobody can write that until the last manager is upgraded: then the leader raises the
-cluster's format (leader/upgrade.py), and a manager that is older stops there instead of going on with holes. What
-managers write by themselves has to wait for that, too.
+All managers apply the same entries, so no entry may contain anything that one of them does not know. `Cluster.format`
+is the format that they all support. A release that stores something new, or changes what an entry does, increments
+FORMAT and lists its additions in SINCE. Those cannot be written until the last manager is upgraded. The leader then
+raises the cluster's format (leader/upgrade.py), and an older manager stops at that entry instead of continuing with
+incomplete state. Writes that managers initiate themselves must wait for that too.
 
-What is new is left at its default where it is not used, and that default is zero, empty or None. What a released
-version has stored is never taken away: the next one has to read it.
+A new field keeps its default where it is unused, and that default is zero, empty or None. Nothing that a released
+version has stored is ever removed: the next version has to read it.
 """
 
 from collections.abc import Callable, Iterable, Mapping
@@ -72,12 +72,13 @@ SINCE: Final[Mapping[str, int]] = {
     "NodeStatus.conditions": 3,
     "TaskStatus.node_condition": 3,
 }
-"""The format with which a kind of object (kinds.py says it) or change ("Reserve"), a member of one ("TaskSpec.gpus") or
-a value of an enumeration ("Role.WITNESS") came."""
+"""The format that introduced each kind of object (see kinds.py) or change ("Reserve"), field ("TaskSpec.gpus") or enum
+value ("Role.WITNESS").
+"""
 
 
 class ManagerTooOld(FailedPrecondition):
-    """What the managers have agreed on cannot be read by this version: it must not go on without it."""
+    """This version cannot read the replicated state, and must not continue without it."""
 
     remedy = (
         "Install the version that the other managers run on this machine, then restart its pyswarmd: "
@@ -90,7 +91,7 @@ class NotUpgradedYet(FailedPrecondition):
 
 
 def check_readable(seen: Snapshot, reads: int | None = None) -> None:
-    """Raise ManagerTooOld when the managers have agreed on a newer format than a manager reads, by default this one."""
+    """Raise ManagerTooOld if the cluster's format is newer than `max_format`, by default this version's."""
     reads = FORMAT if reads is None else reads
     if seen.cluster is not None and seen.cluster.format > reads:
         raise ManagerTooOld(f"the managers store format {seen.cluster.format}, and this one reads {reads}")
@@ -113,7 +114,7 @@ def check_writable(changes: Iterable[Change], seen: Snapshot) -> None:
 
 
 def _used(value: object, news: frozenset[str]) -> str:
-    """Return the name of one of those `news` that a value makes use of, or ""."""
+    """Return one of `new_names` that the value uses, or ""."""
     if isinstance(value, Struct):
         return _finder(type(value), news)(value)
     if isinstance(value, Enum):
@@ -149,9 +150,9 @@ def _finder(record: type[Struct], news: frozenset[str]) -> Callable[[Any], str]:
 
 @cache
 def _to_look_at(record: type[Struct], news: frozenset[str]) -> tuple[tuple[str, str, object], ...]:
-    """Return the full name, the path and the default of the members that are new, or may hold something that is.
+    """Return the full name, path and default of each field that is new or may contain something new.
 
-    While managers are upgraded every write is looked at, and most are steps of tasks: little can be new in them.
+    During an upgrade every write is checked. Most are task updates, which have few such fields.
     """
     owners = {name.partition(".")[0] for name in news}
     found: list[tuple[str, str, object]] = []

@@ -1,10 +1,9 @@
-"""Take many decisions that do not need each other and find which of them can be written together (pure).
+"""Evaluate a list of independent decisions, and find the prefix that can be committed as one entry (pure).
 
-Each is taken on what those before it would leave, so the order is kept. One that refuses, or finds nothing to do, or
-writes what another of the list has touched, or expects what one has written, ends the list: it is for the caller to
-decide that one on a fresh view. Any number of them may expect the same object to stay as it is.
-Whether the versions still hold is checked where the entry is applied, for all together; manager/api/writes.py does the
-writing.
+Each decision sees the result of the earlier ones, so order is preserved. The prefix ends at a decision that fails,
+changes nothing, writes an object that an earlier one touched, or expects one that an earlier one wrote; the caller must
+decide that one again on a fresh snapshot. Any number of decisions may expect the same object. Versions are checked for
+all of them together when the entry is applied; manager/api/writes.py does the writing.
 """
 
 from collections.abc import Callable, Sequence
@@ -39,7 +38,7 @@ def gather(seen: Snapshot, decisions: Sequence[Decide], *, changes_max: int = CH
         try:
             plan = decide(seen)
         except SwarmError:
-            # What a view refuses that lags behind, the present one may allow: whoever decides it alone finds out.
+            # This snapshot may be stale. The caller retries the decision alone, on the current one.
             break
         expects = {change.id for change in plan.changes if isinstance(change, Expect)}
         writes = {_id_of(change) for change in plan.changes if not isinstance(change, Expect)}

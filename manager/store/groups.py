@@ -1,8 +1,8 @@
-"""Ids of objects that belong together (a service's tasks, a node's), kept as objects come and go (pure).
+"""Secondary indexes: groups of object ids, such as a service's or a node's tasks (pure).
 
-A group holds ids and not the objects: most writes change an object, few where it belongs. Readers want a group in
-order; that order depends on what does not change while an object stays in place, so it is found once for each
-membership, at the first reading, and not at each.
+A group holds ids rather than objects, because most writes change an object but not its group. Readers want a group
+sorted. The sort key does not change while an object stays in its group, so the order is computed once per group
+version, on first read.
 """
 
 from collections.abc import Callable, Collection, Iterator
@@ -11,7 +11,7 @@ from immutables import Map, MapMutation
 
 
 class Group:
-    """Some ids. Never changed once made, but for remembering its order."""
+    """A set of ids. Immutable, except for its cached order."""
 
     __slots__ = ("_order", "ids")
 
@@ -20,9 +20,9 @@ class Group:
         self._order: tuple[str, ...] | None = None
 
     def in_order(self, sort: Callable[[Collection[str]], tuple[str, ...]]) -> tuple[str, ...]:
-        """Return the ids as `sort` puts them; asked once. Whoever changes what it looks at makes a new group."""
+        """Return the ids ordered by `sort`, which is called once. A change to its sort keys must create a new group."""
         if self._order is None:
-            # Two threads may both do this, and come to the same.
+            # Two threads may both do this; they get the same result.
             self._order = sort(self.ids)
         return self._order
 
@@ -39,7 +39,7 @@ class Group:
 
 
 class GroupsDraft:
-    """An index under change: ids by group. The group "" is nobody's and is not kept."""
+    """A mutable draft of an index of ids by group. The group "" means none, and is not stored."""
 
     def __init__(self, base: Map[str, Group]) -> None:
         self._base = base
@@ -81,7 +81,7 @@ class GroupsDraft:
 
 
 class CountsDraft:
-    """An index under change that knows how many ids a group has, and not which. Nobody's are not counted."""
+    """A mutable draft of an index that stores only each group's size. The group "" is not counted."""
 
     def __init__(self, base: Map[str, int]) -> None:
         self._counts = base.mutate()

@@ -1,8 +1,7 @@
-"""The last commits, for followers that come back: they resume where they were instead of listing everything again.
+"""Recent commit history, so that a reconnecting watcher can resume instead of listing everything again.
 
-Bounded by the number of events in it, however they are spread over commits. What has been dropped is known by its
-version only: whoever resumes from before it is told so (`VersionTooOld`) and never fed a gap. Each manager keeps its
-own, in memory; after a restart or a restore it begins anew.
+Bounded by the total number of events. A watcher that resumes from a dropped version gets `VersionTooOld`, never a gap.
+Each manager holds its history in memory, and starts a new one after a restart or a restore.
 """
 
 from collections import deque
@@ -14,7 +13,7 @@ from pyswarm.manager.store.watch import Commit
 from pyswarm.proto.errors import VersionTooOld
 
 HISTORY_EVENTS: Final = 16_384
-"""Events kept: some minutes of an ordinary cluster. A commit's snapshot costs what has changed since."""
+"""Events retained: a few minutes of an ordinary cluster. A commit's snapshot costs only what has changed since."""
 
 
 class History:
@@ -22,7 +21,7 @@ class History:
 
     def __init__(self, floor: int = 0, *, events_max: int = HISTORY_EVENTS) -> None:
         self.floor = floor
-        """The version from which one can resume at the earliest."""
+        """The earliest version from which a watcher can resume."""
         self._events_max = events_max
         self._commits: deque[Commit] = deque()
         self._events = 0

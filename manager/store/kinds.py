@@ -1,8 +1,8 @@
-"""What the store keeps: one descriptor for each kind of object (pure).
+"""The store's schema: one descriptor for each kind of object (pure).
 
-A new kind takes its record in proto/model/objects.py, and here its name in `Kind` and its descriptor in `KINDS`.
-Everything that handles objects without regard to their kind follows from that: tables and indexes, changes and their
-checks, watching, fingerprints, snapshots on disk, and which managers can read it.
+To add a kind, define its record in proto/model/objects.py, and add its name to `Kind` and its descriptor to `KINDS`.
+All kind-independent code follows from that: tables and indexes, changes and their checks, watches, fingerprints,
+snapshots on disk, and format compatibility.
 """
 
 from collections.abc import Callable, Mapping
@@ -63,16 +63,16 @@ By = Literal[
     "digest",
     "volume",
 ]
-"""What objects can be found by: "" finds all of a kind, "id" one, the others are indexes."""
+"""Lookup keys: "" selects all objects of a kind, "id" selects one, and the others name indexes."""
 
 Find = Callable[[Kind, str], Any]
 """Returns the object of a kind and id as it is stored so far, or None."""
 
 
 class Index(NamedTuple):
-    """Ids of objects by a text that `key` finds in each; one for which it is "" is left out.
+    """An index of object ids by the string that `key` returns. An object whose key is "" is left out.
 
-    With `is_count` the store keeps how many there are, and not which.
+    With `is_count`, only the number of objects per key is stored.
     """
 
     by: By
@@ -81,16 +81,17 @@ class Index(NamedTuple):
 
 
 class ManyIndex(NamedTuple):
-    """Ids of objects by each of the texts that `keys` finds in one. Changes are not followed by it."""
+    """A multi-valued index of object ids by each string that `keys` returns. Watch selectors cannot use it."""
 
     by: By
     keys: Callable[[Any], frozenset[str]]
 
 
 class Claims(NamedTuple):
-    """The addresses and subnets that `of` finds in an object: no other object of any kind may have one of them.
+    """A uniqueness constraint: no other object of any kind may hold an address or subnet that `of` returns.
 
-    `member` is where they come from. It is looked at first, in C: most writes are steps of tasks, and may have none.
+    `field` reads the field that they come from. It is checked first, in C, because most writes are task updates and may
+    have none.
     """
 
     member: Callable[[Any], object]
@@ -104,24 +105,24 @@ class StoredKind(NamedTuple):
     record: type[Object]
     """Its tag is the kind's name."""
     name_of: Callable[[Any], str] | None = None
-    """Finds an object's name where names are unique among the kind, whatever their case; "" is no name."""
+    """Returns an object's name, for kinds with case-insensitively unique names; "" means no name."""
     indexes: tuple[Index, ...] = ()
     many_indexes: tuple[ManyIndex, ...] = ()
     ordered_by: Callable[[Any], object] | None = None
-    """Finds what the order within a group depends on and may change while the object stays in it."""
+    """Returns the sort key within a group, as far as it can change while the object stays in that group."""
     sharing: Callable[[Any, Find], Any] | None = None
-    """Returns the object made of parts that others have as well (sharing.py)."""
+    """Returns the object with its common parts deduplicated (sharing.py)."""
     claims: Claims | None = None
     is_single: bool = False
     """There is one object of it at most."""
     since: int = 1
-    """The format with which it came (formats.py)."""
+    """The format version that introduced this kind (formats.py)."""
 
 
 INGRESS: Final = "ingress"
 
 YES: Final = "yes"
-"""What objects are found by in an index that holds those of which something is true."""
+"""The key in a boolean index."""
 
 _NOTHING: Final[frozenset[str]] = frozenset()
 
@@ -143,7 +144,7 @@ def _base(object: Secret | Config) -> str:
 
 
 def port_keys(port: PortConfig) -> tuple[str, ...]:
-    """Return what services are found by that publish a port: its number, and that it is the whole cluster's."""
+    """Return the index keys of a published port: its number, plus an ingress key if it is published cluster-wide."""
     if not port.published_port:
         return ()
     number = f"{port.published_port}/{port.protocol}"
@@ -196,16 +197,16 @@ def _volumes_taken_over(node: Node) -> frozenset[str]:
 
 
 def addresses_held(task: Task) -> tuple[str, ...]:
-    """Return a task's addresses until it has ended: also on a node that is down it may run, and come back."""
+    """Return a task's addresses until it has ended. A task on a down node may still be running, and come back."""
     return task.addresses if task.status.state <= TaskState.RUNNING else ()
 
 
 _RUNNING: Final = TaskState.RUNNING
-"""Python 3.11 takes 50 ns to find a member of an enum, and this one is asked for twice in each write of a task."""
+"""Python 3.11 takes 50 ns to look up an enum member, and this one is used twice in each task write."""
 
 
 def _running_for(task: Task) -> str:
-    """Return the id of the service for which a task runs, as it shall; else ""."""
+    """Return the task's service id if it is running and is meant to be; otherwise ""."""
     if task.status.state is _RUNNING and _RUNNING <= task.desired_state <= TaskState.COMPLETE:
         return task.service_id
     return ""
@@ -216,14 +217,14 @@ KINDS: Final[tuple[StoredKind, ...]] = (
     StoredKind(
         "node",
         Node,
-        # Its members are few, however many nodes there are.
+        # Raft members are few, however many nodes there are.
         indexes=(Index("consensus", lambda node: "member" if node.manager_status is not None else ""),),
         many_indexes=(ManyIndex("volume", _volumes_taken_over),),
     ),
     StoredKind(
         "network",
         Network,
-        # One that is going has given its name up.
+        # A network that is being removed has released its name.
         name_of=lambda network: "" if network.is_going else network.spec.name,
         indexes=(
             Index("going", lambda network: YES if network.is_going else ""),
@@ -291,7 +292,7 @@ KINDS: Final[tuple[StoredKind, ...]] = (
         since=2,
     ),
 )
-"""In the order in which their objects are written out: what refers to another comes after it."""
+"""In serialization order: an object comes after those that it refers to."""
 
 KIND_NAMED: Final[Mapping[str, StoredKind]] = {kind.name: kind for kind in KINDS}
 KIND_OF: Final[Mapping[type, StoredKind]] = {kind.record: kind for kind in KINDS}

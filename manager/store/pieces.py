@@ -1,8 +1,8 @@
-"""Write a whole state out as a stream of bytes, and read it back (pure).
+"""Serialize the whole store state to a byte stream, and read it back (pure).
 
-The stream is a run of records, each behind its length: a header, the objects and writers in their one order,
-and a trailer with their number and a SHA-256 over all before it. It is cut into pieces without regard to
-records, so a piece says nothing by itself. Reading checks everything before it believes anything.
+The stream is a sequence of length-prefixed records: a header, the objects and writers in canonical order, and a trailer
+with their count and a SHA-256 of everything before it. It is split into chunks regardless of record boundaries. The
+reader verifies the whole stream before returning any state.
 """
 
 import hashlib
@@ -26,7 +26,7 @@ _LENGTH_BYTES: Final = 4
 
 
 class SnapshotDamaged(Internal):
-    """A stored snapshot is cut short, altered, or of another format; the state it should replace is untouched."""
+    """A stored snapshot is truncated, altered, or of another format. The state that it would replace is unchanged."""
 
     remedy = f"If a newer version of pyswarm wrote it, install that one. {STATE_ANEW}"
 
@@ -48,7 +48,7 @@ _decoder: "msgspec.msgpack.Decoder[_Record]" = msgspec.msgpack.Decoder(_Record)
 
 
 def write_pieces(state: State) -> Iterator[bytes]:
-    """Yield `state` in pieces of at most 64 KiB. May run in a thread while later states are made."""
+    """Yield `state` in chunks of at most 64 KiB. May run in a thread while later entries are applied."""
     hasher = hashlib.sha256()
     buffer = bytearray()
     count = 0
@@ -68,11 +68,11 @@ def write_pieces(state: State) -> Iterator[bytes]:
 
 
 def read_pieces(index: int, pieces: Iterable[bytes]) -> State:
-    """Return the state that was written out at or before `index`; pieces may be cut differently than they were written.
+    """Return the state that was serialized at or before `index`. Chunk boundaries may differ from those written.
 
     Raises:
-        SnapshotDamaged: anything at all is wrong with it.
-        ManagerTooOld: it is of managers that have agreed on a newer format.
+        SnapshotDamaged: it fails any check.
+        ManagerTooOld: the cluster uses a newer format.
     """
     objects: list[Object] = []
     writers: dict[str, WriterRecord] = {}
@@ -102,8 +102,8 @@ def read_pieces(index: int, pieces: Iterable[bytes]) -> State:
         )
     if header.version > index:
         raise SnapshotDamaged(f"the snapshot of index {index} contains version {header.version}")
-    # The version, not the index: entries of consensus itself have an index too but leave no version, and all
-    # managers must agree on it, whether they applied or restored.
+    # Use the version, not the index: Raft's internal entries have an index but create no version, and all managers must
+    # agree on the version whether they applied or restored.
     view = Snapshot.of(*objects, version=header.version)
     check_readable(view)
     return State(view, Map(writers))

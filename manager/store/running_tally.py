@@ -1,8 +1,8 @@
-"""The tally of a store's objects (digest.py), kept true by counting anew what has changed (pure but for itself).
+"""Incremental update of the store's tally (digest.py), from the objects that have changed (no I/O).
 
-Not while entries are applied: an object's fingerprint costs as much as storing it, and a task changes six times within
-seconds. So what entries did is put by, and counted when a checkpoint is asked for: some thousand steps at a time, of
-which an object's first and last say all. What the tally of a state is does not depend on when it is counted.
+Hashing is deferred: a fingerprint costs as much as storing the object, and a task changes six times within seconds.
+Events are queued, and processed in batches of thousands when a checkpoint is needed; only an object's first and last
+event in a batch matter. The tally of a state does not depend on when it is computed.
 """
 
 from collections import deque
@@ -16,31 +16,31 @@ from pyswarm.manager.store.transition import Event
 from pyswarm.proto.model.objects import Object
 
 BEHIND_MAX: Final = 131_072
-"""Steps of objects that may wait to be counted: some 50 MiB."""
+"""Events that may be queued unprocessed: about 50 MiB."""
 
 
 class RunningTally:
-    """Not safe against threads by itself: the store holds its lock."""
+    """Not thread-safe by itself: the store holds its lock."""
 
     def __init__(self, objects_tally: int = 0) -> None:
         self.value = objects_tally
         self.behind = 0
-        """How many steps are not in `value` yet."""
+        """How many events are not in `value` yet."""
         self.wanted = 0
         """How many states wait for their tally."""
         self._entries: deque[tuple[tuple[Event, ...], State | None]] = deque()
 
     def follow(self, events: tuple[Event, ...], wanted: State | None = None) -> None:
-        """Take what an entry did, and the state after it if its tally is wanted."""
+        """Queue an entry's events, and the resulting state if its tally is needed."""
         if events or wanted is not None:
             self._entries.append((events, wanted))
             self.behind += _steps(events)
             self.wanted += wanted is not None
 
     def count(self, steps: int) -> list[tuple[State, int]]:
-        """Count at least so many steps, or all there are.
+        """Process at least `steps` events, or all of them.
 
-        Returns the wanted states that this came by, with their tallies.
+        Returns the requested states that were reached, with their tallies.
         """
         found: list[tuple[State, int]] = []
         some: list[Event] = []
@@ -70,5 +70,5 @@ class RunningTally:
 
 
 def _steps(events: tuple[Event, ...]) -> int:
-    # An entry that changed nothing takes its place as well.
+    # An entry with no events still occupies a queue slot.
     return len(events) or 1

@@ -1,9 +1,9 @@
-"""Keep what many objects have in common once: parts of specs, and the texts by which tasks name things (pure).
+"""Save memory by interning what many objects share: parts of specs, and the id strings in tasks (pure).
 
-Each entry is decoded by itself, so without this every service has its own copy of the same restart policy, and every
-task its own of the id of its node: three fifths of what a million small services take. Objects are equal to what they
-were, down to their encoding, whatever was remembered: managers that have seen other entries come to the same state. To
-be equal is not enough: a part that was given as it is by default is written out, one that was left out is not.
+Each entry is decoded separately, so every service would otherwise have a copy of the same restart policy, and every
+task a copy of its node's id: three fifths of the memory of a million small services. Interned objects are identical to
+the originals, down to their encoding, whatever the cache holds, so managers with different histories reach the same
+state. Equality alone is not enough: a part explicitly set to its default is encoded, and an omitted one is not.
 """
 
 from typing import Final, TypeVar
@@ -18,17 +18,17 @@ from pyswarm.proto.model.spec import ServiceSpec
 S = TypeVar("S", bound=Struct)
 
 PARTS_MAX: Final = 4096
-"""Parts remembered, after which all are forgotten; what was shared stays so."""
+"""Size of the intern cache, which is cleared when full. Parts that are already shared stay shared."""
 
 PART_BYTES_MAX: Final = 1024
-"""A larger part is hardly ever another's as well."""
+"""Larger parts are rarely duplicated."""
 
 _encoder = msgspec.msgpack.Encoder()
 _parts: dict[tuple[type[Struct], bytes], Struct] = {}
 
 
 def sharing_spec(service: Service) -> Service:
-    """Return the service with those parts of its specs that other services have as well."""
+    """Return the service with the parts of its specs interned."""
     before = service.previous_spec
     return replace(service, spec=_sharing(service.spec), previous_spec=_sharing(before) if before else None)
 
@@ -39,7 +39,7 @@ def _sharing(spec: ServiceSpec) -> ServiceSpec:
 
 def _with_shared_parts(record: S) -> S:
     shared = {}
-    # A default is left alone: it is one already, and is not written out, where its equal would be.
+    # Leave the default object alone: it is already shared, and is omitted from the encoding, unlike an equal copy.
     for name, default in zip(reversed(record.__struct_fields__), reversed(record.__struct_defaults__), strict=False):
         value = getattr(record, name)
         if isinstance(value, Struct) and value is not default:
@@ -48,7 +48,7 @@ def _with_shared_parts(record: S) -> S:
 
 
 def sharing_template(revision: Revision, service: Service | None) -> Revision:
-    """Return the revision with its service's own task template when they are the same: most are, and it is large."""
+    """Return the revision sharing its service's task template if they are identical. Most are, and it is large."""
     if service is None or _encoder.encode(service.spec.task_template) != _encoder.encode(revision.task_template):
         return revision
     return replace(revision, task_template=service.spec.task_template)
@@ -64,9 +64,9 @@ def _kept_once(part: S) -> S:
 
 
 def sharing_texts(task: Task, version: int, *, old: Task | None, node_id: str, like: Task | None) -> Task:
-    """Return the task at `version`, with the ids of `old`, which it replaces, and its node's own as `node_id`.
+    """Return the task at `version`, reusing the id strings of `old`, which it replaces, and the interned `node_id`.
 
-    `like` is another task of the same entry: those that are assigned or created together often have one status.
+    `like` is another task of the same entry; tasks that are assigned or created together often have the same status.
     """
     status = like.status if like is not None and like.status == task.status else task.status
     if old is None or old.service_id != task.service_id:

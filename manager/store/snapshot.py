@@ -1,8 +1,7 @@
-"""One immutable view of everything the cluster knows, at one version (pure).
+"""`Snapshot`: an immutable view of the whole cluster state at one version (pure).
 
-Taking a view costs nothing, keeping it costs what has changed since; a decision reads one view and
-cannot be surprised. Everything iterates in a fixed order. Writing is transition.py's matter, following
-changes watch.py's.
+Taking a snapshot is free, and holding it costs only what has changed since. A decision reads one snapshot, so its input
+is consistent. Iteration order is deterministic. transition.py applies changes, and watch.py streams them.
 """
 
 from collections import defaultdict
@@ -23,21 +22,21 @@ Stored = TypeVar("Stored", bound=Object)
 K = TypeVar("K", int, str)
 
 SORTED_AT_ONCE: Final = 1024
-"""Ids put in order in one go: a millisecond or less."""
+"""Ids sorted in one call: a millisecond or less."""
 
 _SLOT_ORDER = attrgetter("slot", "job_iteration", "attempt", "created_at", "id")
-"""A group is ordered anew when a task's slot or moment changes (kinds.py); its iteration and attempt never do."""
+"""A group is re-sorted when a task's slot or creation time changes (kinds.py); its iteration and attempt never do."""
 
 _NODES, _SERVICES, _TASKS, _REVISIONS = place_of("node"), place_of("service"), place_of("task"), place_of("revision")
 _TASKS_BY_SERVICE, _TASKS_BY_NODE = place_of_index("task", "service"), place_of_index("task", "node")
 _RUNNING = place_of_index("task", "running")
-"""Found once: deciders read these for each of their tasks."""
+"""Looked up once, because deciders read these for every task."""
 
 
 class Snapshot:
-    """`version` is the index of the last entry in it. Never changed once made.
+    """Immutable. `version` is the index of the last entry applied.
 
-    Any kind is read by its record: `all`, `find`, `named`, `found_by`. What most readers want has a name of its own.
+    `all`, `find`, `named` and `found_by` read any kind, given its record type. Common queries have dedicated methods.
     """
 
     __slots__ = ("tables", "version")
@@ -87,7 +86,7 @@ class Snapshot:
         return tuple([objects[id] for id in sorted(self.ids_by(record, by, value))])
 
     def ids_by(self, record: type[Stored], by: By, value: str) -> Collection[str]:
-        """Return the ids of what `found_by` finds, in no order and at no cost."""
+        """Return the ids that `found_by` would find, unordered and without copying."""
         found: Collection[str] = self.tables[place_of_index(KIND_OF[record].name, by)].get(value, ())
         return found
 
@@ -170,11 +169,11 @@ class Snapshot:
         return self.named(Config, name)
 
     def secrets_called(self, name: str) -> tuple[Secret, ...]:
-        """Return the secret of this name and the versions of what is (or was) called so, by id."""
+        """Return the secret with this name and the versions of what has (or had) that name, by id."""
         return self._called(Secret, name)
 
     def configs_called(self, name: str) -> tuple[Config, ...]:
-        """Return the config of this name and the versions of what is (or was) called so, by id."""
+        """Return the config with this name and the versions of what has (or had) that name, by id."""
         return self._called(Config, name)
 
     # -- tasks and revisions of a service or a node
@@ -192,7 +191,7 @@ class Snapshot:
         return len(self.tables[_TASKS_BY_SERVICE].get(service_id, ()))
 
     def running_of_service(self, service_id: str) -> int:
-        """Return how many of the service's tasks run, and shall, without walking over them."""
+        """Return how many of the service's tasks are running and are meant to be, without scanning them."""
         running: int = self.tables[_RUNNING].get(service_id, 0)
         return running
 
@@ -251,8 +250,8 @@ class Snapshot:
 def _in_order(keys: Collection[K]) -> Iterable[K]:
     """Return `keys` sorted.
 
-    One sort of a million ids would keep every other thread waiting for a second: the interpreter cannot be left inside
-    it, and a snapshot is written, and large services are decided on, in threads beside the event loop.
+    Sorting a million ids in one call would hold the GIL for a second and block the event loop, even though snapshots
+    and large services are processed in other threads.
     """
     if len(keys) <= SORTED_AT_ONCE:
         return sorted(keys)

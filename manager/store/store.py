@@ -1,7 +1,7 @@
-"""The replicated object store of one manager: the state machine that consensus drives, and its readers' door.
+"""A manager's replicated object store: the Raft state machine, and the read and watch API.
 
-Holds one reference to an immutable state and swaps it at each entry. What an entry does is decided in
-apply.py; this module only keeps the present state, and tells followers. Writing goes through writer.py.
+Holds one reference to an immutable state and swaps it on each entry. apply.py decides what an entry does; this module
+holds the current state and notifies watchers. Writes go through writer.py.
 """
 
 import threading
@@ -38,20 +38,20 @@ __all__ = ["Commit", "Event", "Overrun", "Restored", "Selector", "Store", "Subsc
 log = get_logger(__name__)
 
 COUNTED_AT_ONCE: Final = 300
-"""Steps of objects whose fingerprints are taken in one go: a millisecond or two."""
+"""Events fingerprinted per batch: a millisecond or two."""
 
 CHANGES_UNCOLLECTED: Final = 250
-"""Applied before the garbage collector shall look at what they have made: why, collector.py tells."""
+"""Changes applied between young-generation garbage collections; collector.py explains why."""
 
 
 class Store:
-    """Implements `manager.raft.port.StateMachine`. Consensus may call it from a thread of its own."""
+    """Implements `manager.raft.port.StateMachine`. Consensus may call it from another thread."""
 
     def __init__(self, *, history_events: int = HISTORY_EVENTS, clock: Clock = SYSTEM_CLOCK) -> None:
         self._clock = clock
         self._state: State = EMPTY
-        # Held for microseconds: makes "the view and every commit after it" one step against an apply in
-        # another thread. Never held while anything is awaited or proposed.
+        # Held for microseconds, to make taking a snapshot and subscribing atomic against an apply in another thread.
+        # Never held across an await or a proposal.
         self._lock = threading.Lock()
         self._fanout = Fanout()
         self._history_events = history_events
@@ -62,7 +62,7 @@ class Store:
 
     @property
     def view(self) -> Snapshot:
-        """The present state of this manager, at no cost; behind the leader's by what is still on its way."""
+        """This manager's current snapshot, at no cost. On a follower it may lag behind the leader's."""
         return self._state.view
 
     def view_and_watch(
@@ -103,7 +103,7 @@ class Store:
         wanted = _selectors(kinds, selectors)
         with self._lock:
             missed = list(select(self._history.after(version), wanted))
-            # What is remembered is bounded, so it may all wait at once, beside what comes then.
+            # The history is bounded, so the queue can hold all of it in addition to new commits.
             subscription = Subscription(after=version, limit=limit + len(missed), on_close=self._forget)
             for commit in missed:
                 subscription.deliver(commit)
@@ -144,7 +144,7 @@ class Store:
             return tuple(self._checkpoints)
 
     def prepare_checkpoints(self) -> bool:
-        """Do some milliseconds of what `checkpoints` has to do first; return whether there is more of it."""
+        """Do a few milliseconds of the hashing that `checkpoints` needs; return whether more remains."""
         with self._lock:
             if self._tally.wanted:
                 self._count(COUNTED_AT_ONCE)
@@ -165,7 +165,7 @@ class Store:
             is_due = self._checkpoints.is_due(before, index)
             self._tally.follow(events, state if is_due else None)
             if self._tally.behind > BEHIND_MAX:
-                # Twice what came: it shall not stay so.
+                # Process twice as many as were added, so that the backlog shrinks.
                 self._count(2 * len(events))
             if events:
                 commit = Commit(index, events, state.view, self._clock.now())
@@ -180,24 +180,25 @@ class Store:
         return encode_outcome(outcome)
 
     def snapshot(self) -> Iterable[bytes]:
-        """Return the state as pieces; they may be consumed later and elsewhere, whatever is applied meanwhile."""
+        """Return the state as chunks. They may be consumed later or in another thread, whatever is applied
+        meanwhile.
+        """
         return _pieces(self._state)
 
     def backup(self) -> tuple[int, Generator[bytes, None, None]]:
-        """Return the version of the present state and its pieces, as `restore` takes them; to be closed in a thread."""
+        """Return the current version and its chunks, as `restore` takes them. Close the generator in a thread."""
         state = self._state
         return state.view.version, _pieces(state)
 
     def restore(self, index: int, pieces: Iterable[bytes]) -> None:
-        """Replace the whole state; every follower is told to start again.
+        """Replace the whole state, and make every watcher start over.
 
         Raises:
-            SnapshotDamaged, ManagerTooOld: the pieces are no intact snapshot, or a newer version's; the state is as it
-                was.
+            SnapshotDamaged, ManagerTooOld: the snapshot is corrupt or from a newer version; the state is unchanged.
         """
         state = read_pieces(index, pieces)
         objects_tally = tally(state_objects(state))
-        # The commits that are remembered have views of their own.
+        # The commits in the history hold snapshots too.
         before = [*apart(self._state.view.tables), *self.history()]
         with self._lock:
             self._state = state
@@ -216,7 +217,7 @@ def _pieces(state: State) -> Generator[bytes, None, None]:
     try:
         yield from write_pieces(state)
     finally:
-        # What has changed since is held by this view alone by now, and would be freed in one go.
+        # Only this snapshot still holds the objects that have changed since; free them incrementally.
         parts = apart(state.view.tables)
         del state
         free(parts)

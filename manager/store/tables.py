@@ -1,9 +1,9 @@
-"""The persistent maps behind a snapshot, and the draft in which the next ones are prepared (pure).
+"""The persistent maps behind a snapshot, and the mutable draft that produces the next ones (pure).
 
-`Tables` is what a `Snapshot` reads: for each kind its objects by id, its ids by name and its indexes, as kinds.py
-describes them, and for all kinds together who holds which address. A `Draft` costs as much as the objects it touches,
-never as much as the store; it keeps the indexes true to the objects and refuses nothing (transition.py does). Maps
-iterate in an order that depends on the process: readers sort.
+`Tables` is what a `Snapshot` reads: for each kind, its objects by id, its ids by name and its indexes, as described in
+kinds.py, plus one map from address to holder for all kinds. The cost of a `Draft` depends only on the objects that it
+touches. It keeps the indexes consistent and does no validation (transition.py does). Map iteration order differs
+between processes, so readers sort.
 """
 
 from collections.abc import Iterator, Mapping
@@ -44,7 +44,7 @@ _LAYOUTS: Final[Mapping[type, _Layout]] = {layout.kind.record: layout for layout
 _LAYOUT_NAMED: Final[Mapping[Kind, _Layout]] = {layout.kind.name: layout for layout in _LAYOUTS.values()}
 
 HOLDERS: Final = sum(2 + len(kind.indexes) + len(kind.many_indexes) for kind in KINDS)
-"""Where in `Tables` the id of its holder is found by an address or a subnet: behind the maps of all kinds."""
+"""The position in `Tables` of the map from address or subnet to holder id, after the maps of all kinds."""
 
 
 def place_of(kind: Kind) -> int:
@@ -60,7 +60,7 @@ def place_of_index(kind: Kind, by: By) -> int:
 
 
 class Tables(tuple[Map[str, Any], ...]):
-    """All maps. Whoever reads one again and again asks once where it is."""
+    """All maps. A caller that reads one repeatedly should look up its position once."""
 
     __slots__ = ()
 
@@ -83,14 +83,14 @@ EMPTY: Final = Tables([Map()] * (HOLDERS + 1))
 
 
 class Draft:
-    """Tables under change, each opened when it is written to first: most entries touch one or two. `freeze` ends it."""
+    """Mutable tables. Each is opened on first write, as most entries touch one or two. `freeze` ends the draft."""
 
     def __init__(self, base: Tables) -> None:
         self._base = base
         self._maps: dict[int, MapMutation[str, Any]] = {}
         self._indexes: dict[int, GroupsDraft | CountsDraft] = {}
         self._claimed: list[tuple[str, Object]] = []
-        """Entered last: another object of the same entry may let go of what is claimed."""
+        """Claims are recorded last, because another object of the same entry may release them."""
 
     def put(self, object: Object, old: Object | None) -> None:
         """Store `object` in place of `old`, which is what the draft holds under its id."""
@@ -107,7 +107,7 @@ class Draft:
         self._follow(layout, old.id, old, None)
 
     def second_claim(self) -> tuple[str, str, Object] | None:
-        """Return an address or subnet that would be held twice, the id of its holder, and who claims it as well."""
+        """Return an address or subnet that would be held twice, the id of its holder, and the other claimant."""
         holders = self._maps.get(HOLDERS, self._base[HOLDERS])
         first: dict[str, str] = {}
         for claim, object in self._claimed:
@@ -125,7 +125,7 @@ class Draft:
         return Tables(maps)
 
     def _follow(self, layout: _Layout, id: str, old: Object | None, new: Object | None) -> None:
-        """Have names and indexes find `new` where they found `old`."""
+        """Update the name and index maps from `old` to `new`."""
         kind = layout.kind
         if kind.name_of is not None:
             self._rename(layout, old, new)
@@ -151,7 +151,7 @@ class Draft:
             self._open_index(place, is_count=index.is_count).reorder(index.key(new))
 
     def _claim(self, claims: Claims, id: str, old: Object | None, new: Object | None) -> None:
-        """Let go of what `old` held, and note what `new` claims."""
+        """Release what `old` held, and record what `new` claims."""
         held = () if old is None else claims.of(old)
         holds = () if new is None else claims.of(new)
         if held == holds:
@@ -164,7 +164,7 @@ class Draft:
             self._claimed += [(claim, new) for claim in holds]
 
     def _rename(self, layout: _Layout, old: Object | None, new: Object | None) -> None:
-        """Let the name of `old` go and give `new` its own."""
+        """Release the name of `old`, and register that of `new`."""
         name_of, ids = layout.kind.name_of, self._open(layout.ids)
         assert name_of is not None, "only objects that have names are renamed"
         if old is not None:

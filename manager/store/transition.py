@@ -1,8 +1,8 @@
-"""Decide what a list of changes does to the tables: all of it, or a conflict (pure).
+"""Apply a list of changes to the tables atomically, or raise a conflict (pure).
 
-Every check is made against the state before the entry, so the order of changes inside an entry does not
-matter to them, with one exception by design: names and addresses are compared with what the entry leaves
-behind, so that one entry may delete a service and create another of the same name.
+Every check is made against the state before the entry, so the order of changes within an entry does not affect them.
+There is one deliberate exception: names and addresses are checked against the state after the entry, so that one entry
+may delete a service and create another with the same name.
 """
 
 from collections.abc import Sequence
@@ -25,7 +25,7 @@ _NAMED: Final = frozenset(kind.name for kind in KIND_NAMED.values() if kind.name
 
 
 class Event(Struct, frozen=True, gc=False):
-    """One object's step. `object` is the new one (the last one for a delete), `old` what it replaced."""
+    """A change to one object. `object` is the new version (the last one for a delete), `old` what it replaced."""
 
     action: Action
     kind: Kind
@@ -66,7 +66,7 @@ def _events(before: Tables, changes: Sequence[Change], version: int) -> tuple[Ev
     events: list[Event] = []
     task: Task | None = None
     for change in changes:
-        # Most changes are steps of tasks: these take the short way.
+        # Fast path: most changes are task updates.
         if isinstance(change, Update) and isinstance(change.object, Task):
             event: Event | None = _task_step(before, change.object, version, task)
         else:
@@ -138,7 +138,7 @@ def _refuse_without_id(kind: Kind, object: Object) -> None:
 
 
 def _node_id(before: Tables, task: Task, like: Task | None) -> str:
-    """Return the id of the task's node: the text that is there already, if there is one."""
+    """Return the id of the task's node, reusing an existing string object if there is one."""
     if like is not None and like.node_id == task.node_id:
         return like.node_id
     node = before[_NODES].get(task.node_id)
@@ -168,7 +168,7 @@ def _refuse_taken_names(before: Tables, events: tuple[Event, ...]) -> None:
         holder = claimed.setdefault((kind, key), event.object.id)
         if holder == event.object.id:
             stored = before.ids_of(kind).get(key)
-            # A holder that this very entry deletes or renames lets go of the name.
+            # A holder that this same entry deletes or renames releases the name.
             holder = stored if stored is not None and (kind, stored) not in written else holder
         if holder != event.object.id:
             owner = before.get(kind, holder)

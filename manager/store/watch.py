@@ -1,9 +1,8 @@
-"""Follow the store: each commit once, in order, without a gap, or a clear sign to start again.
+"""Store watches: each commit is delivered once, in order and without gaps, or the watch fails with `Overrun`.
 
-A subscription holds a bounded queue. A follower that falls behind is not waited for and not fed gaps: its queue is
-dropped and it is told so by `Overrun`. Who is told of what is fanout.py's matter, coming back history.py's. Commits may
-be delivered from another thread than the follower's (consensus may apply in its own); the follower must be on the event
-loop it subscribed from.
+A subscription has a bounded queue. The store never waits for a slow watcher: its queue is dropped and it gets
+`Overrun`. fanout.py routes commits to subscriptions, and history.py lets watchers resume. Commits may be delivered from
+another thread (consensus may apply in one); the watcher must stay on the event loop that it subscribed from.
 """
 
 import asyncio
@@ -20,10 +19,10 @@ from pyswarm.manager.store.transition import Event
 from pyswarm.proto.errors import Unavailable
 
 QUEUE_LIMIT: Final = 4096
-"""Commits that may wait for one follower."""
+"""Commits that may be queued for one watcher."""
 
 QUEUED_EVENTS_MAX: Final = 262_144
-"""Events that may wait for one follower, in however few commits."""
+"""Events that may be queued for one watcher, in however few commits."""
 
 
 class Commit(Struct, frozen=True):
@@ -33,28 +32,28 @@ class Commit(Struct, frozen=True):
     events: tuple[Event, ...]
     snapshot: Snapshot
     applied_at: float = 0.0
-    """Seconds since the epoch, here: for people alone, since a journal is applied again at each start."""
+    """Local apply time, in seconds since the epoch. For display only, because the journal is replayed at each start."""
 
 
 class Overrun(Unavailable):
-    """The follower missed commits: it must take a new view and watch from there."""
+    """The watcher missed commits: it must take a new snapshot and watch from there."""
 
     remedy = "Read the present state again and watch from there."
 
 
 class Restored(Overrun):
-    """The whole state was replaced by a snapshot from the leader: there are no single commits to tell."""
+    """The whole state was replaced by a snapshot from the leader, so there are no individual commits to deliver."""
 
 
 class Subscription:
     """Commits from one version on: iterate with `async for`, close by `with` (or `async with`)."""
 
     def __init__(self, *, after: int, limit: int, on_close: Callable[["Subscription"], None]) -> None:
-        """`after` is the version that the follower has: commits up to it are not for it."""
+        """`after` is the version that the watcher already has; commits up to it are skipped."""
         self._after = after
         self._limit = limit
         self._on_close = on_close
-        # Two counters, each with one writer: the store may deliver from another thread than the follower takes in.
+        # Two counters, each with a single writer, because the store may deliver from another thread.
         self._delivered_events = 0
         self._taken_events = 0
         self._queue: deque[Commit] = deque()
@@ -90,7 +89,7 @@ class Subscription:
         return tuple(batch)
 
     def close(self) -> None:
-        """Stop following; whoever waits gets the end of the iteration. May be called again."""
+        """Stop watching, which ends any pending iteration. Idempotent."""
         if not self._is_closed:
             self._is_closed = True
             self._queue.clear()
@@ -114,7 +113,7 @@ class Subscription:
         self.close()
 
     def deliver(self, commit: Commit) -> bool:
-        """Queue events the follower asked for; return False when it is to be forgotten. For the store alone."""
+        """Queue a commit; return False if the subscription should be dropped. Called only by the store."""
         if self._is_closed or self._error is not None:
             return False
         if commit.version <= self._after:
@@ -131,7 +130,7 @@ class Subscription:
         return True
 
     def fail(self, error: Overrun) -> None:
-        """Drop what is queued and have the follower told. For the store alone."""
+        """Drop the queue and raise `error` to the watcher. Called only by the store."""
         self._error = error
         self._queue.clear()
         self._wake()
@@ -151,7 +150,7 @@ class Subscription:
             if self._error is not None:
                 raise self._error
             self._woken.clear()
-            # Looked at again after clearing: a commit may have come in between, from another thread.
+            # Check again after clearing: another thread may have delivered a commit in between.
             if not (self._queue or self._is_closed or self._error is not None):
                 await self._woken.wait()
 

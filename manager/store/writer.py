@@ -1,9 +1,9 @@
-"""Have changes committed: exactly once, with nothing locked while they are under way.
+"""The store's write path: commit changes exactly once, with optimistic concurrency.
 
-Any number of writes may be in flight at once. Whether they fit is checked where they are applied, object by
-object, so writes that touch different objects pass each other freely and one that comes too late is told
-which object moved. A write whose outcome consensus cannot tell is proposed again under the same number,
-which the state recognises (apply.py); only the leader's proposals are tried, forwarding is the RPC's matter.
+Many writes may be in flight at once. Versions are checked per object when an entry is applied, so writes to different
+objects do not interfere, and a conflicting write learns which object changed. A write with an unknown outcome is
+proposed again under the same sequence number, which the state machine deduplicates (apply.py). Only the leader
+proposes; forwarding is done by the RPC layer.
 """
 
 import asyncio
@@ -41,14 +41,15 @@ from pyswarm.proto.log import get_logger
 log = get_logger(__name__)
 
 MAX_IN_FLIGHT: Final = 1024
-"""Writes under way at once; further ones wait their turn, within their deadline."""
+"""Writes in flight at once; further ones wait for a slot, within their deadline."""
 
 PARTS_IN_FLIGHT: Final = 4
-"""Parts of one batch under way at once: enough to keep the disks busy, few enough to leave others their turn. Reads and
-writes of others wait behind all of them: with 16, for seconds, while managers and agents are short of processors."""
+"""Parts of one batch in flight at once: enough to keep the disks busy, few enough not to starve other callers, whose
+reads and writes queue behind them. With 16, that took seconds when managers and agents were short of CPU.
+"""
 
 RETRY: Final = Backoff(first_seconds=0.02, cap_seconds=0.5)
-"""Between two proposals of one write whose outcome is unknown: leadership takes that long to settle."""
+"""Backoff between proposals of a write whose outcome is unknown: leadership takes that long to settle."""
 
 _UNKNOWN: Final = "the write may or may not have been committed"
 
@@ -107,7 +108,7 @@ class Writer:
 
     async def _take_turn(self, deadline: float) -> None:
         if not self._turns.locked():
-            # A timeout is as dear as all else that is done here: none where nothing is waited for.
+            # Creating a timeout costs as much as all the rest here, so skip it when there is no wait.
             await self._turns.acquire()
             return
         try:
@@ -115,21 +116,21 @@ class Writer:
                 await self._turns.acquire()
         except TimeoutError as error:
             raise Unavailable(
-                f"{MAX_IN_FLIGHT} writes were under way until the time was up",
+                f"timed out waiting for a write slot: {MAX_IN_FLIGHT} writes are in flight",
                 remedy="The managers are overloaded or have lost their quorum: try again later.",
             ) from error
 
     async def write_batch(
         self, changes: Sequence[Change], *, timeout_seconds: float = 10.0, are_stamped: bool = False
     ) -> BatchOutcome:
-        """Commit `changes` in as many entries as they need, side by side; each part takes effect or not by itself.
+        """Commit `changes` concurrently in as many entries as they need. Each part succeeds or fails independently.
 
-        For changes that do not need each other. Parts that were overtaken are in the outcome, the others written.
-        `are_stamped`: the objects have their `updated_at`, from whoever decided on thousands of them.
+        For changes that need not be atomic. The outcome lists the parts that conflicted; the others were written.
+        `are_stamped`: the caller, which decided on thousands of objects, has already set their `updated_at`.
 
         Raises:
-            EntryTooLarge, NotLeader, Unavailable, OutcomeUnknown: as `write`, for some part, once it is clear what
-                became of each: others may have been written.
+            EntryTooLarge, NotLeader, Unavailable, OutcomeUnknown: as `write`, for some part, after all parts have
+                finished. Other parts may have been written.
         """
         turns = asyncio.Semaphore(PARTS_IN_FLIGHT)
         versions = [0]
@@ -164,16 +165,16 @@ class Writer:
     async def update(
         self, decide: Callable[[Snapshot], Plan], *, attempts: int = 5, timeout_seconds: float = 10.0
     ) -> tuple[int, Plan]:
-        """Decide on the present view and commit the plan; on conflict decide again, on what the view is then.
+        """Decide on the current snapshot and commit the plan; on a conflict, decide again on a newer snapshot.
 
-        Returns the version and the plan that was committed, with its objects as they were stored (`Plan.written`); an
-        empty plan writes nothing. `decide` may raise, and may be asked several times.
+        Returns the version and the committed plan, with its objects as stored (`Plan.written`). An empty plan writes
+        nothing. `decide` may raise, and may be called several times.
 
-        A plan that writes is checked where it is applied. That there is nothing to write, or that it cannot be done,
-        is checked by nobody: so it is decided on a view that a read barrier has brought up to date.
+        A plan that writes is validated when it is applied. An empty plan or an error is not, so those are decided again
+        after a read barrier.
 
         Raises:
-            Conflict: every one of `attempts` decisions was overtaken.
+            Conflict: all `attempts` decisions conflicted.
             NotLeader, Unavailable, OutcomeUnknown: as `write`.
         """
         overtaken: Conflict | None = None
@@ -190,19 +191,19 @@ class Writer:
 
     @asynccontextmanager
     async def one_by_one(self, *, timeout_seconds: float = 10.0) -> AsyncIterator[None]:
-        """Hold this while deciding and writing what depends on objects that it does not change.
+        """Hold this lock while deciding and writing a change that depends on objects that it does not modify.
 
-        No version tells of those: whether a port is free, or a secret unused, depends on all services. So whoever
-        decides on such a thing has to see what the one before has written.
+        Version checks do not cover those: whether a port is free, or a secret unused, depends on all services. Each
+        such decision must therefore see what the previous one wrote.
 
-        Raises Unavailable when the others take too long.
+        Raises Unavailable if the lock is not acquired in time.
         """
         try:
             async with asyncio.timeout(timeout_seconds):
                 await self._one_by_one.acquire()
         except TimeoutError as error:
             raise Unavailable(
-                "writes that have to be decided before this one were under way until the time was up",
+                "timed out waiting for earlier writes that this one depends on",
                 remedy="The managers are overloaded or have lost their quorum: try again later.",
             ) from error
         try:
@@ -211,8 +212,8 @@ class Writer:
             self._one_by_one.release()
 
     async def _decided(self, decide: Callable[[Snapshot], Plan]) -> Plan:
-        """Return a plan, decided on the view as it is if it writes, else on one that holds every write of before."""
-        # What a view refuses that lags behind, the present one may allow: only the latter's refusal is told.
+        """Return a plan: from the current snapshot if it writes, otherwise from one taken after a read barrier."""
+        # A stale snapshot may reject what the current state allows, so only an error after the barrier is raised.
         with suppress(SwarmError):
             plan = decide(self._store.view)
             if plan.changes:
@@ -252,7 +253,7 @@ class Writer:
             await self._departures.enter(deadline)
         except TimeoutError as error:
             raise Unavailable(
-                "writes before this one were under way until the time was up; it was not proposed",
+                "timed out waiting for earlier writes; this write was not proposed",
                 remedy="The managers are overloaded or have lost their quorum: try again later.",
             ) from error
         try:
@@ -279,7 +280,7 @@ class Writer:
         except TimeoutError:
             return False
         finally:
-            # A generator left halfway would be ended whenever the garbage collector comes by.
+            # An abandoned generator would otherwise be closed only when it is garbage collected.
             if isinstance(changes, AsyncGenerator):
                 await changes.aclose()
         return False

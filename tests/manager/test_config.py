@@ -1,4 +1,4 @@
-"""What a manager makes of its node's settings."""
+"""Raft settings derived from the node's configuration."""
 
 import json
 from pathlib import Path

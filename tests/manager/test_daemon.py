@@ -1,4 +1,4 @@
-"""Which managers may take part in consensus at all."""
+"""Startup checks that decide whether a manager may participate in Raft."""
 
 import json
 from pathlib import Path

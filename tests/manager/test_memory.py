@@ -1,4 +1,4 @@
-"""A manager's objects lie in huge pages, and what it forgets goes back to the system."""
+"""A manager's objects are allocated in huge pages, and freed memory is returned to the kernel."""
 
 import subprocess
 import sys
@@ -18,7 +18,7 @@ def mib(name):
 
 
 def _run(program: str) -> None:
-    """The memory of a process is its own: each test has one."""
+    """Run each test in a separate process, to isolate its memory."""
     done = subprocess.run([sys.executable, "-c", _PRELUDE + program], capture_output=True, text=True)
     assert done.returncode == 0, done.stderr
 

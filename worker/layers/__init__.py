@@ -1,5 +1,5 @@
-"""Images from node to node: the door by which others read this node's, and fetching from theirs.
+"""Peer-to-peer image distribution: serving this node's images to other nodes, and fetching from them.
 
-Managers say whom to ask (manager/dispatcher/image_sources.py); the runtime checks and keeps what comes. Only
-`told.py` and `part.py` are imported before a second node has to do with an image of this one.
+Managers choose the source nodes (manager/dispatcher/image_sources.py); the runtime verifies and stores what arrives.
+Only `assigned_images.py` and `distribution.py` are imported until an image is shared with a second node.
 """

@@ -1,4 +1,4 @@
-"""The door by which other nodes read this node's images: it looks at tickets, and hands on what the runtime gives."""
+"""gRPC servicer for peer image downloads. It verifies the caller's ticket and streams layers from the runtime."""
 
 import asyncio
 from collections import Counter
@@ -25,12 +25,12 @@ from pyswarm.worker.layers.speed import piece_bytes
 log = get_logger(__name__)
 
 READERS_MAX = 8
-"""Nodes that read layers at once. Two are dealt for each image; the others have fallen back on this one."""
+"""Nodes that may read layers at once. Two are assigned for each image; the others use this node as a fallback."""
 STREAMS_OF_A_READER_MAX = 16
 WAIT_SECONDS = 1.0
-"""The runtime is asked so long at a time for what this node is about to get."""
+"""How long each call to the runtime waits for an image that this node is about to get."""
 PACED_SECONDS = 0.05
-"""Under a limit, no piece takes longer than this: every reader hears something often."""
+"""Under a rate limit, no chunk takes longer than this, so that every reader sees frequent progress."""
 
 
 class LayersDoor(layers_pb2_grpc.LayersServicer):
@@ -47,7 +47,7 @@ class LayersDoor(layers_pb2_grpc.LayersServicer):
         self._server: grpc.aio.Server | None = None
 
     async def open(self, host: str, port: int, *, cluster_id: str) -> None:
-        """Raises FailedPrecondition when the port cannot be had."""
+        """Start serving. Raises FailedPrecondition if the port cannot be bound."""
         gate = Gate(Door.MUTUAL, cluster_id=cluster_id)
         server = build_server(gate, [partial(layers_pb2_grpc.add_LayersServicer_to_server, self)])
         add_secure_port(server, with_port(host, port), server_credentials(self._certificates))
@@ -87,7 +87,7 @@ class LayersDoor(layers_pb2_grpc.LayersServicer):
                 except NotFound:
                     if sent or not asked.wait_seconds:
                         raise
-                # A layer that the image has not is refused at once, however long one would wait.
+                # The runtime rejects a layer that is not in the image at once, so sleep to avoid a busy loop.
                 await asyncio.sleep(begun + WAIT_SECONDS - now())
                 begun = now()
                 yield pb.LayerPiece(is_waiting=True, sent_to_all=self._sent_to_all)
@@ -124,7 +124,7 @@ class LayersDoor(layers_pb2_grpc.LayersServicer):
     async def _pace(self, count: int) -> None:
         if self._bytes_a_second:
             now = asyncio.get_running_loop().time()
-            # What was not used in the last moment may be made up for: sleeps end late.
+            # Allow catching up on recently unused bandwidth, because sleeps overshoot.
             turn = max(self._sent_until, now - PACED_SECONDS)
             self._sent_until = turn + count / self._bytes_a_second
             await asyncio.sleep(turn - now)

@@ -1,7 +1,8 @@
-"""Fetch an image from the nodes that managers have named, one after the other, and else from its registry.
+"""Fetch an image from the peers that the managers named, in order, falling back to its registry.
 
-Layers travel one at a time, the lowest first, and are unpacked while the next one comes: so every node wants them in
-the order in which its source gets them. Sources that were too slow are asked once more when the registry fails too.
+Layers are transferred one at a time, lowest first, and each is unpacked while the next arrives. Every node therefore
+requests them in the order in which its source receives them. Sources that were too slow are retried if the registry
+fails too.
 """
 
 import asyncio
@@ -36,20 +37,20 @@ from pyswarm.worker.layers.source import Shut, Source, TooSlow
 log = get_logger(__name__)
 
 BEGUN_ANEW_MAX = 3
-"""So often a source may begin a layer anew, as it does when it goes on to its own next source."""
+"""How often a source may restart a layer, as it does when it switches to its next source."""
 REGISTRY_SPARED_SECONDS = 60.0
-"""A registry that has failed for an image of the cluster is not asked again for so long: it need not have it."""
+"""After a registry fails for a cluster image, it is not retried for this long: it may not have that image at all."""
 REMEMBERED_MAX = 1024
 
 
 class Fetcher:
-    """One for a worker. `runtime` is a channel to the node's."""
+    """One per worker. `runtime` is a channel to the node's runtime."""
 
     def __init__(self, runtime: Any, certificates: Path) -> None:
         self._runtime: layers_pb2_grpc.LayerExchangeAsyncStub = layers_pb2_grpc.LayerExchangeStub(runtime)
         self._certificates = certificates
         self._wrong: dict[tuple[str, str], str] = {}
-        """What was wrong with that which a node has sent of an image, by digest and node."""
+        """Descriptions of bad data that nodes have sent, by image digest and node."""
         self._registry_failed: dict[str, tuple[float, SwarmError]] = {}
 
     async def fetch(
@@ -59,7 +60,7 @@ class Fetcher:
         pull: Callable[[], Awaitable[object]],
         status: PullStatus,
     ) -> str:
-        """Have the image here; return what has gone wrong on the way. Raises SwarmError."""
+        """Get the image onto this node, and return a description of any problems on the way. Raises SwarmError."""
         digest, is_of_cluster = told().id, told().is_of_cluster
 
         def asking() -> pb.AskForImage:
@@ -84,7 +85,7 @@ class Fetcher:
             for source in sources:
                 await source.close()
                 if (why := attempt.failures.get(source)) is not None:
-                    log.warning("a node has not given an image", image=reference, reason=_told(source, why))
+                    log.warning("failed to fetch an image from a node", image=reference, reason=_told(source, why))
                     if source in attempt.wrong:
                         _remember(self._wrong, (digest, source.node_id), _told(source, why))
 
@@ -103,11 +104,11 @@ class Fetcher:
 
 
 class _NoSource(Exception):
-    """Nobody who was named has given a layer."""
+    """None of the named sources has provided a layer."""
 
 
 class _Attempt:
-    """To have one image from other nodes. What this node's own runtime fails at is raised: no source would help."""
+    """One attempt to fetch an image from peers. Errors of the local runtime are raised, as no source would help."""
 
     def __init__(
         self,
@@ -191,12 +192,12 @@ class _Attempt:
         raise _NoSource
 
     async def _layer_from(self, source: Source, layer: pb.MissingLayer, has_come: asyncio.Event) -> SwarmError | None:
-        """Return what the source has failed at, if it has."""
+        """Transfer one layer; return the source's error, or None on success."""
         failure: SwarmError | None = None
 
         async def is_whole_elsewhere() -> bool:
             for other in [each for each in self._sources if each is not source]:
-                with suppress(SwarmError):  # it is told of once its turn has come
+                with suppress(SwarmError):  # its error is reported when it is tried as a source
                     if layer.diff_id in (await other.documents(seconds=1.0)).whole:
                         return True
             return False

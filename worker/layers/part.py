@@ -1,4 +1,4 @@
-"""A member's share in handing images on: its door is open while others may ask, and it keeps what it is a keeper of."""
+"""A node's role in image distribution: serve images while peers may request them, and hold its assigned images."""
 
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine
@@ -25,15 +25,15 @@ log = get_logger(__name__)
 
 RETRY_SECONDS = 5.0
 CHECKED_EVERY_SECONDS = 60.0
-"""So long an image that somebody has removed from its keeper may be missing there."""
+"""The longest that an image stays missing after a user has removed it from its holder."""
 
 
 class OutOfReach(Unavailable):
-    """An image of the cluster cannot be had because none of its sources can be reached."""
+    """A cluster image is unavailable because none of its sources can be reached."""
 
 
 class LayersPart:
-    """`runtime` is a channel to this node's. `port` is that of the door, 0 where it stays shut."""
+    """`runtime` is a channel to this node's runtime. `port` is the servicer's, or 0 if serving is disabled."""
 
     def __init__(
         self, paths: NodePaths, node: NodeRecord, settings: NodeSettings, *, runtime: Any, port: int = LAYERS_PORT
@@ -53,9 +53,9 @@ class LayersPart:
         return Fetcher(self._runtime, self._paths.certificates)
 
     async def bring(self, reference: str, pull: Callable[[], Awaitable[object]], status: PullStatus) -> str:
-        """Have an image here, from other nodes or by `pull`. Return what people should know of its way, if anything.
+        """Get an image onto this node, from peers or by `pull`. Return any warnings for the user about the transfer.
 
-        Progress of a transfer from other nodes goes to `status`. Raises SwarmError.
+        Progress of a transfer from peers goes to `status`. Raises SwarmError.
         """
         digest = reference.partition("@")[2]
         told = self.told.images.get(digest)
@@ -76,7 +76,7 @@ class LayersPart:
         return latest if latest.HasField("ticket") else told
 
     async def run(self, keep: Callable[[pb.AssignedImage], Coroutine[Any, Any, None]]) -> None:
-        """Run until cancelled. `keep` runs for each image that this node keeps, anew when that is confirmed."""
+        """Run until cancelled. `hold` runs for each image that this node holds, and restarts when that is confirmed."""
         keeping: dict[tuple[str, str, bool], asyncio.Task[None]] = {}
         try:
             async with asyncio.TaskGroup() as group:
@@ -96,7 +96,7 @@ class LayersPart:
             await self._set_door(is_open=False)
 
     async def _set_door(self, *, is_open: bool) -> bool:
-        """Return whether it is as it should be."""
+        """Start or stop the servicer; return whether that succeeded."""
         if is_open and self._door is None:
             from pyswarm.worker.layers.door import LayersDoor
 
@@ -116,7 +116,7 @@ class LayersPart:
 
 
 async def keep_image(told: pb.AssignedImage, *, have: Callable[[str], Awaitable[object]], pool: ManagerPool) -> None:
-    """See to it that an image is here, until cancelled, and tell the managers where they think otherwise."""
+    """Keep an image on this node until cancelled, and correct the managers' record of whether it is here."""
     from pyswarm.proto.v1.layers_pb2_grpc import ClusterImagesStub
 
     while True:
@@ -124,7 +124,7 @@ async def keep_image(told: pb.AssignedImage, *, have: Callable[[str], Awaitable[
             await have(told.reference)
             has_it: bool | None = True
         except SwarmError as error:
-            log.warning("an image of the cluster cannot be had", image=told.reference, reason=error.message)
+            log.warning("failed to fetch a cluster image", image=told.reference, reason=error.message)
             has_it = None if isinstance(error, Unreachable) else False  # a runtime that restarts has lost nothing
         is_told = has_it in (None, told.is_confirmed)
         if not is_told:
@@ -132,5 +132,5 @@ async def keep_image(told: pb.AssignedImage, *, have: Callable[[str], Awaitable[
             try:
                 await ClusterImagesStub(pool.channel()).ConfirmClusterImage(request)
             except SwarmError as error:
-                log.warning("the managers could not be told of an image", image=told.reference, reason=error.message)
+                log.warning("failed to report an image to the managers", image=told.reference, reason=error.message)
         await asyncio.sleep(CHECKED_EVERY_SECONDS if has_it and is_told else RETRY_SECONDS)

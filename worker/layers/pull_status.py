@@ -1,4 +1,4 @@
-"""How far the pull of one image is on this node, from a registry or from other nodes (no I/O)."""
+"""Progress of one image pull on this node, from a registry or from peers (no I/O)."""
 
 from pyswarm.proto.codec.image_reference import without_digest
 from pyswarm.proto.codec.task_waits import pulling_reason
@@ -6,7 +6,7 @@ from pyswarm.proto.v1 import runtime_pb2 as pb
 
 
 class PullStatus:
-    """Written by whoever pulls, read by all tasks that wait for the image."""
+    """Written by the puller, and read by all tasks that wait for the image."""
 
     def __init__(self, reference: str) -> None:
         self._image = without_digest(reference)

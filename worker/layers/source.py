@@ -1,4 +1,4 @@
-"""Another node, as far as one image is read from it."""
+"""Client for one peer node from which an image is downloaded."""
 
 import asyncio
 from collections.abc import AsyncGenerator, Awaitable, Callable
@@ -17,12 +17,12 @@ from pyswarm.worker.layers.speed import Speed, Speedometer
 
 KNOCK_SECONDS = 1.0
 OPENING_SECONDS = 3.0
-"""How long a node may refuse connections that has heard of the image only just now."""
+"""How long a node that has only just been assigned the image may refuse connections."""
 KNOCKS_APART_SECONDS = 0.05
 
 
 class Shut(Unreachable):
-    """Nothing of a node answers at its port."""
+    """The peer does not accept connections on its port."""
 
     remedy = "Let nodes reach each other on that TCP port."
 
@@ -33,7 +33,7 @@ class TooSlow(Unavailable):
 
 class Source:
     def __init__(self, told: pb.ImageSource, certificates: Path, asking: Callable[[], pb.AskForImage]) -> None:
-        """`asking` returns what is asked for, with the latest ticket."""
+        """`make_request` returns the image request, with the latest ticket."""
         self.node_id = told.node_id
         self.name = told.name
         self._told = told
@@ -53,7 +53,7 @@ class Source:
     async def layer(
         self, diff_id: str, *, is_patient: bool, is_whole_elsewhere: Callable[[], Awaitable[bool]]
     ) -> AsyncGenerator[pb.LayerPiece]:
-        """Yield the pieces of a layer. Raises SwarmError; TooSlow unless `is_patient`."""
+        """Yield a layer's chunks. Raises SwarmError, including TooSlow unless `accepts_slow`."""
         asked, meter, now = self._asking(), Speedometer(), asyncio.get_running_loop().time
         asked.diff_id = diff_id
         call = (await self._stub()).ReadLayer(asked)
@@ -93,7 +93,9 @@ class Source:
         return layers_pb2_grpc.LayersStub(self._channel)
 
     async def _knock(self) -> None:
-        """Raise Shut unless TCP gets through. A busy node's kernel answers at once, long before its TLS does."""
+        """Raise Shut unless a TCP connection succeeds. A busy node's kernel responds at once, long before
+        its TLS does.
+        """
         now = asyncio.get_running_loop().time
         until = now() + (OPENING_SECONDS if self._told.is_new else 0.0)
         while True:

@@ -1,7 +1,7 @@
-"""Whether a source sends a layer fast enough (pure). Only the time in which the reader waits for it counts.
+"""Decide whether a source sends a layer fast enough (pure). Only the time that the reader spends waiting counts.
 
-What the source sends to its other readers meanwhile counts, too: where all links are thin, each reader has a share of
-one, and would have a smaller share of the registry's.
+What the source sends to its other readers meanwhile counts too: where all links are slow, each reader gets a share of
+one link, and would get a smaller share of the registry's.
 """
 
 from enum import Enum
@@ -9,7 +9,7 @@ from typing import Final
 
 WINDOW_SECONDS: Final = 5.0
 LEAST_BYTES_A_SECOND: Final = 500_000
-"""To all its readers: half of what a link of 10 Mbit/s carries."""
+"""Summed over all its readers: half the capacity of a 10 Mbit/s link."""
 SHARED_BY_MAX: Final = 4
 STALLED_SECONDS: Final = 30.0
 PIECE_SECONDS: Final = 0.25
@@ -24,7 +24,7 @@ class Speed(Enum):
 
 
 def piece_bytes(sent: int, seconds: float) -> int:
-    """Return how much to send at once to a reader that has taken so much in so long. It hears only of whole pieces."""
+    """Return the chunk size for a reader that has taken `sent` bytes in `seconds`. It sees only whole chunks."""
     return max(PIECE_BYTES_MIN, int(sent * PIECE_SECONDS / max(seconds, PIECE_SECONDS)))
 
 
@@ -37,7 +37,7 @@ class Speedometer:
         self._empty_seconds = 0.0
 
     def after(self, seconds: float, count: int, *, is_waiting: bool, sent_to_all: int = 0) -> Speed:
-        """Take a piece of `count` bytes that took so long. `is_waiting`: its sender has no more yet."""
+        """Record a chunk of `count` bytes that took `seconds`. `is_waiting`: the sender has no more data yet."""
         self._seconds += seconds
         self._bytes += count
         self._has_waited |= is_waiting

@@ -1,4 +1,4 @@
-"""What managers have told of this node's images. Which to keep is written down for who makes room on the node."""
+"""The images that the managers have assigned to this node. Those to retain are written to a file for image GC."""
 
 import asyncio
 from collections.abc import Iterable, Mapping
@@ -12,14 +12,14 @@ log = get_logger(__name__)
 
 
 class ToldImages:
-    """By digest, or by the reference that has none."""
+    """Keyed by digest, or by reference if it has no digest."""
 
     def __init__(self, file: Path) -> None:
         self._file = file
         self._written = read_kept_images(file)
         self.images: dict[str, pb.AssignedImage] = {}
         self.awaited: set[str] = set()
-        """Those that this node was told to fetch, and has not been through with since."""
+        """Images that this node was instructed to fetch and has not finished fetching."""
         self.changed = asyncio.Event()
 
     def take(self, images: Mapping[str, pb.AssignedImage]) -> None:

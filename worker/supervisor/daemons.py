@@ -1,8 +1,8 @@
-"""One daemon of a node: started or adopted, watched, and started again with growing pauses when it ends.
+"""Supervise one daemon: start or adopt it, watch it, and restart it with exponential backoff.
 
-A manager whose state is locked says so by its exit status: it is not started again until an unlock key is there. Keys
-are kept in this process's memory and written to a pipe that the new manager reads; never to a disk, the environment or
-a command line.
+A manager whose state is locked signals that by its exit status, and is not restarted until there is an unlock key. Keys
+are held in this process's memory and passed to the new manager through a pipe, never through the disk, the environment
+or a command line.
 """
 
 import asyncio
@@ -27,10 +27,10 @@ log = get_logger(__name__)
 PAUSE_FIRST_SECONDS = 0.1
 PAUSE_MAX_SECONDS = 5.0
 STEADY_SECONDS = 10.0
-"""A daemon that ran for so long starts its count of pauses anew."""
+"""A daemon that ran for this long has its restart backoff reset."""
 
 ENDS_AT_ONCE = 3
-"""A daemon that has ended so often, each time within `STEADY_SECONDS`, will not come up by waiting."""
+"""A daemon that has exited this many times, each within `STEADY_SECONDS`, is in a crash loop."""
 
 STOP_SECONDS = 10.0
 
@@ -38,7 +38,7 @@ KILL_SECONDS = 5.0
 """A process that outlives SIGKILL by this long is in uninterruptible sleep."""
 
 _IS_LOGGED = re.compile(r"\d{4}-\d\d-\d\dT").match
-"""A line of the daemon's log, not of what it says last."""
+"""Matches a timestamped log line, as opposed to a line of the daemon's exit message."""
 
 KEYS_FOLLOW = "--unlock-keys-on-stdin"
 
@@ -51,11 +51,12 @@ MODULES = {
 }
 
 _MEMORY = {"MALLOC_MMAP_THRESHOLD_": str(2 << 20), "MALLOC_TRIM_THRESHOLD_": str(4 << 20)}
-"""mallopt(3): keep up to 4 MiB that were freed. By itself the C library gives the memory of each large message back to
-the kernel, and to get it again, page by page, takes thirty times as long as to write the message."""
+"""mallopt(3): retain up to 4 MiB of freed memory. By default the C library returns each large message's memory to the
+kernel, and faulting it in again takes thirty times as long as writing the message.
+"""
 
 _SPARING = {"MALLOC_ARENA_MAX": "1", "PYTHONNODEBUGRANGES": "1"}
-"""One heap for all threads, which take turns in Python anyway, and no columns in tracebacks: 8 MiB less on a node."""
+"""One malloc arena, as the GIL serializes threads anyway, and no columns in tracebacks: saves 8 MiB per node."""
 
 
 def daemon_environment() -> dict[str, str]:
@@ -63,18 +64,20 @@ def daemon_environment() -> dict[str, str]:
 
 
 class Daemon:
-    """`start` begins keeping it running, `stop` ends both. The process outlives this object: the next one adopts it."""
+    """`start` begins supervision; `stop` ends it and the process. Otherwise the process outlives this object, and the
+    next pyswarmd adopts it.
+    """
 
     def __init__(self, name: str, paths: NodePaths) -> None:
         self.name = name
         self.restarts = 0
         self.process: Process | None = None
         self.unlock_keys: tuple[str, ...] = ()
-        """What each new process of it gets to open its state with."""
+        """The unlock keys passed to each new process."""
         self.locked = asyncio.Event()
         """Set when it has ended because none of the keys opens its state."""
         self.fails = asyncio.Event()
-        """Set when it ends as soon as it is started. It is started again all the same."""
+        """Set while it is in a crash loop. It is still restarted."""
         self.has_ended = asyncio.Event()
         """Set when its process has ended by itself, until there is the next."""
         self.is_adopted = False
@@ -107,14 +110,14 @@ class Daemon:
         return self._paths.logs / f"{self.name}.log"
 
     def start(self) -> None:
-        """Keep the daemon running from now on; does nothing when that is so already."""
+        """Start supervising the daemon. Idempotent."""
         if self._keeper is None:
             self.locked.clear()
             self.fails.clear()
             self._keeper = asyncio.create_task(self._keep(), name=f"keep-{self.name}")
 
     async def stop(self, number: signal.Signals = signal.SIGTERM, *, seconds: float = STOP_SECONDS) -> None:
-        """Stop keeping it and end it: `number` first, SIGKILL when it takes longer than `seconds`."""
+        """Stop supervising and end the process: `number` first, then SIGKILL after `seconds`."""
         await self.let_go()
         self.locked.clear()
         process = self.process or self._found()
@@ -128,7 +131,7 @@ class Daemon:
     async def terminate(
         self, process: Process, number: signal.Signals = signal.SIGTERM, *, seconds: float = STOP_SECONDS
     ) -> None:
-        """End one of its processes: `number` first, SIGKILL after `seconds`. A kept daemon is then started again."""
+        """End one of its processes: `number` first, then SIGKILL after `seconds`. A supervised daemon is restarted."""
         process.signal(number)
         process.signal(signal.SIGCONT)  # a stopped process handles no signal
         if not await process.exits_within(seconds):
@@ -157,14 +160,14 @@ class Daemon:
             process.signal(number)
 
     async def let_go(self) -> None:
-        """Stop keeping it, but leave the process alone."""
+        """Stop supervising, but leave the process running."""
         keeper, self._keeper = self._keeper, None
         if keeper is not None:
             keeper.cancel()
             await asyncio.wait({keeper})
 
     def log_tail(self, lines: int = 5) -> str:
-        """Return the last lines of the daemon's log, for a message to people."""
+        """Return the last lines of the daemon's log, for an error message."""
         try:
             with self.log_file.open("rb") as file:
                 file.seek(max(0, self.log_file.stat().st_size - 8192))
@@ -173,7 +176,7 @@ class Daemon:
             return ""
 
     def last_words(self) -> str:
-        """Return what the daemon said when it last ended by itself: why, and what to do about it."""
+        """Return the message that the daemon printed when it last exited: the reason and the remedy."""
         said: list[str] = []
         for line in reversed(self.log_tail(50).splitlines()):
             if line.startswith(f"{self.name}: "):
@@ -217,7 +220,7 @@ class Daemon:
             pause = min(pause * 2, PAUSE_MAX_SECONDS)
 
     def _is_hurried(self, status: int | None) -> bool:  # noqa: ARG002
-        """Whether it is started again after the shortest pause, however often it has ended like this."""
+        """Whether an exit with this status resets the restart backoff."""
         return False
 
     def _standard_input(self) -> AbstractContextManager[int]:
@@ -246,7 +249,7 @@ class Daemon:
             self._exit_wait = None
 
     def _found(self) -> Process | None:
-        """Return the daemon's process if it runs; a pyswarmd that was killed may not have written down its last one."""
+        """Return the daemon's process if it is running. A killed pyswarmd may not have written the last pid file."""
         named = Process.read(self.pid_file)
         if named is not None:
             return named
@@ -260,7 +263,7 @@ class Daemon:
         return ["-m", MODULES[self.name], "--root", str(self._paths.root)]
 
     def _spawn(self) -> Process:
-        """Raises OSError when the machine has no room for a process or its files now."""
+        """Raises OSError if the machine lacks the resources for a process or its files."""
         self._paths.logs.mkdir(parents=True, exist_ok=True)
         command = [sys.executable, *self._arguments]
         if self.unlock_keys:
@@ -280,7 +283,7 @@ class Daemon:
         return self._noted(child.pid)
 
     def _noted(self, pid: int) -> Process:
-        """Write the pid file of a child that was just started. Raises OSError, and has ended it then."""
+        """Write the pid file of a newly started child. If that fails, kill the child and raise OSError."""
         process = Process.of(pid) or Process(pid, 0)
         try:
             process.write(self.pid_file)
@@ -295,7 +298,7 @@ class Daemon:
 
 @contextmanager
 def _readable_once(content: bytes) -> Iterator[int]:
-    """Yield the reading end of a pipe with `content` in it and nobody at the other end."""
+    """Yield the read end of a pipe that contains `content` and whose write end is closed."""
     assert len(content) <= PIPE_BUF, "it fits the pipe's buffer: nobody reads yet"
     reading, writing = os.pipe()
     try:

@@ -1,7 +1,8 @@
-"""`pyswarm-engine` as pyswarmd keeps it: started by the first connection, with sockets that outlive it.
+"""Supervise `pyswarm-engine`: socket-activated by the first connection, with listeners that outlive it.
 
-A container that has the socket mounted needs that very file for good. While there is one, the engine does not end for
-being idle, and goes on when pyswarmd is told to end; the next pyswarmd calls for its sockets and replaces it.
+A container that has the socket bind-mounted needs that same inode forever. While there is such a container, the engine
+does not exit when idle, and keeps running when pyswarmd stops. The next pyswarmd takes over its sockets and replaces
+it.
 """
 
 import asyncio
@@ -37,7 +38,7 @@ class EngineDaemon(Daemon):
     def __init__(self, paths: NodePaths) -> None:
         super().__init__("pyswarm-engine", paths)
         self.troubles: list[str] = []
-        """What of the settings could not be had."""
+        """Settings that could not be applied."""
         self._sockets: dict[str, socket.socket] = {}
         self._settings: EngineSettings | None = None
         self._is_wanted = False
@@ -46,12 +47,12 @@ class EngineDaemon(Daemon):
 
     @property
     def addresses(self) -> list[str]:
-        """Where it is served, as `DOCKER_HOST` has it."""
+        """The listen addresses, in `DOCKER_HOST` form."""
         found = [f"unix://{self._paths.docker_socket}"] if UNIX in self._sockets else []
         return [*found, f"tcp://{self._settings.listen}"] if TCP in self._sockets and self._settings else found
 
     async def look(self) -> None:
-        """Listen as `config.toml` says now. What cannot be had is among `troubles`: the node does without it."""
+        """Listen as `config.toml` now specifies. Failures are recorded in `problems`, and the node continues."""
         async with self._one_at_a_time:
             try:
                 wanted = await self._wanted()
@@ -76,7 +77,9 @@ class EngineDaemon(Daemon):
                     self._trouble(error)
 
     async def leave_running(self) -> None:
-        """pyswarmd ends. Without its pid file the engine is replaced by the next one, which may be of a new release."""
+        """Called when pyswarmd stops. The pid file is removed, so the next pyswarmd, maybe a newer release, replaces
+        the engine.
+        """
         async with self._one_at_a_time:
             await self.let_go()
             if not self._sockets:
@@ -86,14 +89,14 @@ class EngineDaemon(Daemon):
                 return
             try:
                 if self._found() is None:
-                    self._spawn()  # nobody else would hold the sockets
+                    self._spawn()  # no other process would hold the sockets
             except OSError as error:
                 log.error("containers lose the socket of Docker's API", reason=error)
             self.pid_file.unlink(missing_ok=True)
             self._close(*self._sockets)
 
     async def end(self) -> None:
-        """End the engine and leave nothing of it."""
+        """Stop the engine and remove its sockets and pid file."""
         async with self._one_at_a_time:
             await self._end()
 
@@ -134,7 +137,7 @@ class EngineDaemon(Daemon):
             listeners.link(_USUAL_SOCKET, path)
 
     async def _call_for_sockets(self) -> None:
-        """Take those of the engine that a pyswarmd before has started, if one runs and answers."""
+        """Take over the sockets of an engine started by an earlier pyswarmd, if one is running and responds."""
         with socket.socket(socket.AF_UNIX) as caller:
             caller.setblocking(False)
             try:
@@ -147,7 +150,7 @@ class EngineDaemon(Daemon):
 
     async def _stop_if_it_runs(self) -> bool:
         await self.let_go()
-        # Whoever runs has its door: most nodes are spared the search among all processes.
+        # A running engine always has a handover socket, so most nodes skip the scan of all processes.
         runs = self._paths.engine_door.exists() and self._found() is not None
         if runs:
             await self.stop(seconds=STOP_SECONDS)
@@ -171,11 +174,11 @@ class EngineDaemon(Daemon):
         self.troubles.append(str(error).replace("\n", ". "))
 
     def _is_hurried(self, status: int | None) -> bool:
-        """Clients wait for it, and who was killed is not broken."""
+        """Restart at once after SIGKILL: clients are waiting, and being killed does not indicate a fault."""
         return status == -signal.SIGKILL
 
     async def _live(self) -> int | None:
-        """An end for being idle is none that counts. After any other it is started at once, to hold the sockets too."""
+        """An idle exit does not count as an exit. After any other, restart eagerly so that it holds the sockets too."""
         self.process = Process.read(self.pid_file)
         while True:
             self.has_ended.clear()
@@ -198,7 +201,7 @@ class EngineDaemon(Daemon):
             await visited.wait()
 
     def _spawn(self) -> Process:
-        """Not by `subprocess`, which cannot give a descriptor another number."""
+        """Uses posix_spawn, because `subprocess` cannot renumber file descriptors."""
         assert self._settings is not None, "it is started only with them"
         self._paths.logs.mkdir(parents=True, exist_ok=True)
         actions: list[tuple[int | str, ...]] = [
@@ -209,8 +212,8 @@ class EngineDaemon(Daemon):
         told = {
             "LISTEN_FDS": str(len(self._sockets)),
             "LISTEN_FDNAMES": ":".join(self._sockets),
-            "PYTHONSAFEPATH": "1",  # it begins in pyswarmd's directory, whichever that is
-            # It only hands bytes on, and keeps less than the others. asyncio reads into 256 KiB, which lie below this.
+            "PYTHONSAFEPATH": "1",  # it starts in pyswarmd's working directory, whatever that is
+            # It only proxies bytes, so it retains less than the others. asyncio's 256 KiB reads are below this.
             "MALLOC_MMAP_THRESHOLD_": str(320 << 10),
             "MALLOC_TRIM_THRESHOLD_": str(1 << 20),
             engine_sockets.SETTINGS_VARIABLE: json.dumps(asdict(self._settings)),
@@ -218,7 +221,7 @@ class EngineDaemon(Daemon):
         environment = {name: value for name, value in daemon_environment().items() if name != "LISTEN_PID"} | told
         with ExitStack() as stack:
             for number, each in enumerate(self._sockets.values(), engine_sockets.FIRST_DESCRIPTOR):
-                # Above those that are given, so that none is in the place of another.
+                # Duplicate above the target range, so that no dup2 overwrites another source.
                 copy = fcntl.fcntl(each, fcntl.F_DUPFD_CLOEXEC, engine_sockets.FIRST_DESCRIPTOR + len(self._sockets))
                 stack.callback(os.close, copy)
                 actions.append((os.POSIX_SPAWN_DUP2, copy, number))

@@ -1,4 +1,4 @@
-"""Make the sockets of Docker's API, and say who may open the one in the file system."""
+"""Create the Docker API's listening sockets, and set the permissions of its unix socket."""
 
 import grp
 import os
@@ -14,17 +14,17 @@ USUAL_GROUP: Final = "docker"
 
 
 def unix_listener(path: Path) -> socket.socket:
-    """Return a new socket there, for its owner alone. Raises Unavailable."""
+    """Return a new unix listener with mode 0600. Raises Unavailable."""
     listener = socket.socket(socket.AF_UNIX)
     try:
         path.unlink(missing_ok=True)
         listener.bind(str(path))
-        # Nobody can connect before it listens.
+        # No client can connect before listen(), so there is no race with chmod.
         path.chmod(0o600)
         listener.listen(BACKLOG)
     except OSError as error:
         listener.close()
-        raise Unavailable(f"nobody can listen at {path}: {error}") from error
+        raise Unavailable(f"cannot listen at {path}: {error}") from error
     return listener
 
 
@@ -48,9 +48,9 @@ def tcp_listener(address: str) -> socket.socket:
 
 
 def give_to_group(path: Path, group: str) -> None:
-    """Let the group open the socket; none is `docker`, if the machine has that.
+    """Grant the group access to the socket. An empty `group` means `docker`, if that group exists.
 
-    Raises Unavailable for one that it does not have. The socket is its owner's alone then.
+    Raises Unavailable if a named group does not exist. Only the owner can use the socket then.
     """
     path.chmod(0o600)
     try:
@@ -66,7 +66,7 @@ def give_to_group(path: Path, group: str) -> None:
 
 
 def link(usual: Path, path: Path) -> None:
-    """Have the place where clients look lead to the socket, unless anything is there: it may be a dockerd's."""
+    """Symlink the clients' default path to the socket, unless that path exists: it may belong to a dockerd."""
     with suppress(FileExistsError):
         usual.symlink_to(path)
 

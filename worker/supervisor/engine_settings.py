@@ -1,4 +1,4 @@
-"""One-shot: tell pyswarmd what `config.toml` says of Docker's API. What reads that file is more than it may import."""
+"""One-shot command: report the Docker API settings in `config.toml` to pyswarmd, which may not import the parser."""
 
 from dataclasses import fields
 from typing import Any

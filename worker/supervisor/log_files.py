@@ -1,8 +1,8 @@
-"""Keep what the daemons write to their logs from filling the disk, while they run.
+"""Rotate the daemons' log files while they run, so that they do not fill the disk.
 
-A log that has grown too large is copied beside itself, in place of the copy before, and begun anew. It is not renamed:
-the daemon holds the file, and one that an earlier release started would write to the old one for ever. All open it for
-appending, so they go on at its beginning. A line that is written in the moment between copy and cut is lost.
+This is logrotate's `copytruncate`: a log that is too large is copied over the previous copy, then truncated. It is not
+renamed, because the daemon holds it open, and one started by an earlier release would write to the old file forever.
+All daemons open it for appending, so they continue at its start. A line written between copy and truncation is lost.
 """
 
 import asyncio
@@ -19,18 +19,18 @@ LOOK_SECONDS = 10.0
 
 
 async def keep_logs_small(folder: Path) -> None:
-    """Look at every log in the folder again and again. Runs until cancelled."""
+    """Check every log in the folder periodically. Runs until cancelled."""
     while True:
         for file in folder.glob("*.log"):
             try:
                 cut_if_large(file)
             except OSError as error:
-                log.warning("a log cannot be kept small", file=file, reason=error)
+                log.warning("failed to rotate a log", file=file, reason=error)
         await asyncio.sleep(LOOK_SECONDS)
 
 
 def cut_if_large(file: Path, *, bytes_max: int = BYTES_MAX) -> None:
-    """Begin the log anew if it is larger than that; what it held is in the file with `.1` behind its name."""
+    """If the log exceeds `bytes_max`, copy it to a file with the suffix `.1` and truncate it."""
     before = file.with_name(f"{file.name}.1")
     if file.stat().st_size <= bytes_max:
         return
@@ -38,7 +38,7 @@ def cut_if_large(file: Path, *, bytes_max: int = BYTES_MAX) -> None:
     try:
         shutil.copy(file, before)
     except OSError as error:
-        # A full disk stops more than a log does.
-        log.warning("a large log is lost: it cannot be copied", file=file, reason=error)
+        # Truncate anyway: a full disk is worse than a lost log.
+        log.warning("failed to copy a large log; its content is discarded", file=file, reason=error)
         before.unlink(missing_ok=True)
     os.truncate(file, 0)

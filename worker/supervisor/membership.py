@@ -1,6 +1,6 @@
-"""How this machine becomes part of a cluster, changes its role there, and leaves: all or nothing each time.
+"""pyswarmd's cluster membership operations: init, join, role changes and leave. Each succeeds or is rolled back.
 
-What the node is after each operation is decided in `transitions.py`; here it is written down and acted on.
+`transitions.py` computes the node record after each operation; this module writes it and acts on it.
 """
 
 import asyncio
@@ -26,14 +26,14 @@ log = get_logger(__name__)
 Answer = dict[str, Any]
 
 FAREWELL_SECONDS = 45.0
-"""How long leaving may take: saying goodbye and stopping every container within its grace period."""
+"""How long leaving may take: notifying the managers and stopping every container within its grace period."""
 
 NOT_PART = 'This node is not part of a cluster. Use "pyswarm init" or "pyswarm join" to make it one.'
 NOTHING_KEPT = "Nothing of this attempt was kept."
 
 
 class Membership:
-    """What pyswarmd does for `init`, `join`, `leave`, and what its daemons tell it."""
+    """Handles pyswarmd's operations (`init`, `join`, `leave` and others) and its daemons' notifications."""
 
     def __init__(self, paths: NodePaths, run: OneShots | None = None) -> None:
         self._paths = paths
@@ -42,7 +42,7 @@ class Membership:
         self._one_at_a_time = asyncio.Lock()
 
     def record(self) -> NodeRecord | None:
-        """Return what this node is. Raises FailedPrecondition when its record is damaged."""
+        """Return this node's record, or None. Raises FailedPrecondition if the record is damaged."""
         return read_node_record(self._paths.node_file)
 
     async def resume(self) -> None:
@@ -52,28 +52,28 @@ class Membership:
         try:
             record = self.record()
         except FailedPrecondition as error:
-            # Up all the same: it is pyswarmd that a node leaves its cluster with, which is the way out.
+            # Keep running: the remedy is to leave the cluster, which needs pyswarmd.
             log.error("this node takes no part in its cluster", reason=error.message, remedy=error.remedy)
             self.daemons.runtime.start()
             return
         if record is not None and not record.is_manager:
-            # pyswarmd may have ended after it wrote that the node is a worker, and before its manager had.
+            # pyswarmd may have exited after recording the demotion, but before stopping the manager.
             await self.daemons.end_manager()
         self.daemons.start(record)
 
     async def end_tasks(self, asked: requests.EndTasks) -> Answer:
-        """The machine goes down: have the worker stop its containers in order, then end all daemons.
+        """On machine shutdown: have the worker stop its containers gracefully, then stop all daemons.
 
-        Waits for no other operation: the machine goes down whatever is under way.
+        Does not wait for other operations, because the shutdown proceeds regardless.
         """
-        # SIGUSR2 asks the worker to end its tasks and to tell the managers before it ends.
+        # SIGUSR2 makes the worker stop its tasks and notify the managers before it exits.
         await self.daemons.worker.stop(signal.SIGUSR2, seconds=asked.seconds)
         await self.daemons.names.end()
         await self.daemons.engine.end()
         await self.daemons.stop()
         return {}
 
-    # -- operations people ask for
+    # -- user operations
 
     async def status(self) -> Answer:
         record = self.record()
@@ -159,7 +159,7 @@ class Membership:
             except BaseException:
                 manager.start()
                 raise
-            # The worker knows the managers that are gone: it begins anew with this one.
+            # The worker still knows the lost managers; restart it with only this one.
             await self.daemons.worker.stop()
             record = transitions.alone(record, advertise_addr=made["advertise_addr"], raft_id=made["raft_id"])
             await self._begin(
@@ -171,9 +171,9 @@ class Membership:
             return {"node_id": made["node_id"], "removed": made["removed"], "stranded": made["stranded"]}
 
     async def readdress(self, asked: requests.Readdress, say: Say) -> Answer:
-        """Have this node be found under another address. Containers run on.
+        """Change this node's advertise address. Containers keep running.
 
-        The address is kept also when the cluster cannot be reached from it: the machine is where it is.
+        The new address is kept even if the cluster is unreachable from it, because the machine has moved regardless.
         """
         async with self._one_at_a_time:
             record = self._member()
@@ -217,7 +217,7 @@ class Membership:
             await self._forget(with_worker=not has_left)
             return {"node_id": record.node_id if record is not None else ""}
 
-    # -- what the daemons tell
+    # -- notifications from the daemons
 
     async def joined(self) -> Answer:
         record = self.record()
@@ -235,7 +235,7 @@ class Membership:
         return {}
 
     async def names(self) -> Answer:
-        """Waits for no other operation: `leave` waits for the worker, which asks for this meanwhile."""
+        """Does not take the lock: `leave` holds it while waiting for the worker, which calls this meanwhile."""
         await self.daemons.names.look()
         return {}
 
@@ -254,9 +254,9 @@ class Membership:
         return {}
 
     async def role(self, asked: requests.SetRole) -> Answer:
-        """The managers want this node in another role: run the manager, or stop it and forget its state.
+        """Apply the role that the managers assigned: start the manager, or stop it and delete its state.
 
-        With another number of promotions a manager is replaced by one that joins anew.
+        If the promotion count has changed, a running manager is replaced by one that joins again.
         """
         async with self._one_at_a_time:
             record = self._member()
@@ -266,32 +266,32 @@ class Membership:
             self._write(transitions.demoted(record, asked.promotions))
             await self.daemons.end_manager()
             if asked.role == "manager":
-                # Read anew: the worker may have told of other managers meanwhile.
+                # Read the record again: the worker may have reported other managers meanwhile.
                 self._write(transitions.promoted(self._member(), raft_id=_new_raft_id()))
                 self.daemons.manager.start()
             return {}
 
-    # -- parts
+    # -- helpers
 
     @asynccontextmanager
     async def _becoming_a_node(self) -> AsyncIterator[None]:
-        """Have a machine that belongs to no cluster become a node in here, or belong to none afterwards either."""
+        """Context in which a machine outside any cluster becomes a node. On failure, the attempt is rolled back."""
         async with self._one_at_a_time:
             if self.record() is not None:
                 raise FailedPrecondition(
                     "This node is already part of a cluster.",
                     remedy='Use "pyswarm leave" to leave this cluster and join another one.',
                 )
-            self._remove_state()  # a crash may have left some of a membership before
+            self._remove_state()  # a crash may have left state from an earlier membership
             try:
                 yield
             except BaseException:
-                # Without a record the worker has heard of nothing.
+                # Without a record, the worker knows nothing of this attempt and need not restart.
                 await self._forget(with_worker=self._paths.node_file.exists())
                 raise
 
     def _member(self) -> NodeRecord:
-        """Return what this node is to its cluster. Raises FailedPrecondition when it has none."""
+        """Return this node's record. Raises FailedPrecondition if it is not in a cluster."""
         record = self.record()
         if record is None:
             raise FailedPrecondition(NOT_PART)
@@ -301,7 +301,7 @@ class Membership:
         node_file.write(self._paths.node_file, record)
 
     def _made(self, answer: Mapping[str, Any]) -> Made:
-        """Return who this node is. If an unlock key was made with it, its manager is to start with that."""
+        """Return the new node's identity. If it includes an unlock key, set that for the manager."""
         made = Made.of(answer)
         self.daemons.manager.unlock_keys = (made.unlock_key,) if made.unlock_key else ()
         return made
@@ -313,16 +313,16 @@ class Membership:
         return _as_asked(record, asked)
 
     async def _begin(self, record: NodeRecord, say: Say, *, remedy: str = NOTHING_KEPT) -> None:
-        """Write the record down, and return once the daemons take part in the cluster by it."""
+        """Write the record, and return once the daemons have joined the cluster with it."""
         self._write(record)
         await self.daemons.take_part(record, say, remedy=remedy)
 
     async def _remove_remains(self, say: Say) -> None:
-        """Remove the tasks that the worker has not: it did not run, or a container took longer than it was given."""
+        """Remove tasks that the worker left behind, because it was not running or a container was slow to stop."""
         # Nothing may start it again meanwhile.
         await self.daemons.worker.stop(signal.SIGKILL)
         if not self._paths.network_file.exists():
-            return  # the last that a worker removes when it leaves
+            return  # a leaving worker removes this file last
         try:
             await self._run("pyswarm.worker.remains", {})
         except SwarmError as error:
@@ -330,14 +330,15 @@ class Membership:
             await say(f"containers may have been left behind: {error.message}")
 
     async def _forget(self, *, with_worker: bool) -> None:
-        """Belong to no cluster (any more): end the manager and remove this node's state. Images stay, and containers of
-        one's own with their names. `with_worker`: it may still take itself for a member, and is started anew."""
+        """Leave the cluster locally: stop the manager and remove this node's state. Images and standalone containers,
+        with their DNS names, remain. `with_worker`: restart the worker, which may still consider itself a member.
+        """
         await self.daemons.leave_cluster(with_worker=with_worker)
         self.daemons.manager.unlock_keys = ()
         # The record goes first: a crash from here on leaves a machine that belongs to no cluster.
         self._paths.node_file.unlink(missing_ok=True)
         self._remove_state()
-        if self.daemons.runtime.is_kept:  # else the machine goes down
+        if self.daemons.runtime.is_kept:  # otherwise the machine is shutting down
             self.daemons.worker.start()
         await self._look_at_names()
 
@@ -345,7 +346,7 @@ class Membership:
         try:
             await self.daemons.names.look()
         except (SwarmError, OSError) as error:
-            log.error("containers have no name server", reason=str(error))
+            log.error("containers have no DNS server", reason=str(error))
 
     def _remove_state(self) -> None:
         paths = self._paths
@@ -354,7 +355,7 @@ class Membership:
             shutil.rmtree(folder, ignore_errors=True)
 
     def _recover_certificates(self) -> None:
-        """Undo an exchange of certificates that a crash cut in two (proto/certificate_files.py)."""
+        """Undo a certificate replacement that a crash interrupted (proto/certificate_files.py)."""
         old = self._paths.certificates.with_name("certificates.old")
         if old.exists() and not self._paths.certificates.exists():
             old.rename(self._paths.certificates)

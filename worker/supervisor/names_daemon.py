@@ -1,7 +1,7 @@
-"""`pyswarm-names` as pyswarmd keeps it: only while the node has a network, and with sockets that outlive it.
+"""Supervise the DNS server `pyswarm-names`: it runs only while the node has a network, on sockets that outlive it.
 
-Containers cannot do without it, so it goes on like them when pyswarmd is told to end. The next pyswarmd calls for its
-sockets and then puts a new one in its place: an upgrade loses no question.
+Containers depend on it, so like them it keeps running when pyswarmd stops. The next pyswarmd takes over its sockets and
+then replaces it, so an upgrade loses no query.
 """
 
 import asyncio
@@ -33,9 +33,9 @@ class NamesDaemon(Daemon):
         self._one_at_a_time = asyncio.Lock()
 
     async def look(self) -> None:
-        """Have the server run if the worker has written names and made the namespace, and else not.
+        """Run the server if the worker has written DNS records and created the namespace; otherwise stop it.
 
-        Raises Unavailable when it cannot have its sockets.
+        Raises Unavailable if its sockets cannot be created.
         """
         async with self._one_at_a_time:
             namespace = self._namespace_to_serve()
@@ -52,25 +52,27 @@ class NamesDaemon(Daemon):
             self.start()
 
     async def leave_running(self) -> None:
-        """pyswarmd ends. Without its pid file the server is replaced by the next one, which may be of a new release."""
+        """Called when pyswarmd stops. The pid file is removed, so the next pyswarmd, maybe a newer release, replaces
+        the server.
+        """
         async with self._one_at_a_time:
             await self.let_go()
             try:
                 if self._sockets is not None and self._found() is None:
-                    self._spawn()  # it has just ended, and nobody else would hold the sockets
+                    self._spawn()  # it has just exited, and no other process would hold the sockets
             except OSError as error:
-                log.error("containers have no name server", reason=error)
+                log.error("containers have no DNS server", reason=error)
             self.pid_file.unlink(missing_ok=True)
             self._close()
 
     async def end(self) -> None:
-        """End the server and leave nothing of it: the node has no containers any more."""
+        """Stop the server and remove its files, because the node has no containers any more."""
         async with self._one_at_a_time:
             self._paths.names_file.unlink(missing_ok=True)
             await self._end()
 
     def _is_hurried(self, status: int | None) -> bool:
-        """Questions wait for it, and who was killed is not broken."""
+        """Restart at once after SIGKILL: queries are waiting, and being killed does not indicate a fault."""
         return status == -signal.SIGKILL
 
     @contextmanager
@@ -91,7 +93,7 @@ class NamesDaemon(Daemon):
         return found.st_ino if is_pinned and self._paths.names_file.exists() else None
 
     async def _end(self) -> None:
-        # Whoever runs has its door: most nodes are spared the search among all processes.
+        # A running server always has a handover socket, so most nodes skip the scan of all processes.
         if self.is_kept or self._paths.names_socket.exists() or self.pid_file.exists():
             await self.stop(seconds=STOP_SECONDS)
         self._close()
@@ -104,7 +106,7 @@ class NamesDaemon(Daemon):
             sockets.close()
 
     async def _called_for(self) -> NamesSockets | None:
-        """Return the sockets of the server that a pyswarmd before has started, None if none runs and answers."""
+        """Return the sockets of a server started by an earlier pyswarmd, or None if none responds."""
         with socket.socket(socket.AF_UNIX) as caller:
             caller.setblocking(False)
             try:
@@ -113,7 +115,7 @@ class NamesDaemon(Daemon):
                     await readable(caller.fileno())
                 return NamesSockets.receive(caller)
             except OSError as error:
-                log.debug("no name server hands over its sockets", reason=repr(error))
+                log.debug("no DNS server hands over its sockets", reason=repr(error))
                 return None
 
     async def _made(self) -> NamesSockets:

@@ -1,7 +1,7 @@
-"""The sockets of `pyswarm-names`, and how one process gives them to another (unix(7), SCM_RIGHTS).
+"""The sockets of the DNS server `pyswarm-names`, and their handover between processes (unix(7), SCM_RIGHTS).
 
-pyswarmd and the server both hold them, so that either can be killed: questions wait in them for the next server, and
-the next pyswarmd calls for them at the `door`.
+Both pyswarmd and the server hold them, so either can be killed: queries wait in them for the next server, and the next
+pyswarmd requests them on the `handover` socket.
 """
 
 import fcntl
@@ -37,7 +37,7 @@ class NamesSockets(NamedTuple):
         socket.send_fds(taker, [b"\n"], [each.fileno() for each in self])
 
     def namespace(self) -> int:
-        """Return the inode of the network namespace in which questions are heard."""
+        """Return the inode of the network namespace in which queries are received."""
         descriptor = fcntl.ioctl(self.datagrams, _SIOCGSKNS)
         try:
             return os.fstat(descriptor).st_ino

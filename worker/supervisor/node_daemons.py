@@ -1,4 +1,4 @@
-"""The daemons of a node together: started for what the node is, waited for, and ended."""
+"""All daemons of a node: start those that its role needs, wait for them to come up, and stop them."""
 
 import asyncio
 import shutil
@@ -31,7 +31,7 @@ WRONG_KEY_REMEDY = (
 
 
 class NodeDaemons:
-    """`has_joined`, `has_session` and `has_left` are set when the manager and the worker say so."""
+    """`has_joined`, `has_session` and `has_left` are set by notifications from the manager and the worker."""
 
     def __init__(self, paths: NodePaths) -> None:
         self._paths = paths
@@ -47,7 +47,7 @@ class NodeDaemons:
         self.has_session = asyncio.Event()
         self.has_left = asyncio.Event()
         self.trouble = ("", "")
-        """What keeps the worker from the managers, and what to do about it."""
+        """Why the worker cannot reach the managers, and the remedy."""
 
     @property
     def all(self) -> tuple[Daemon, ...]:
@@ -60,7 +60,7 @@ class NodeDaemons:
         return any(d.process is not None and d.process.is_busy for d in (self.runtime, self.worker, self.manager))
 
     def start(self, record: NodeRecord | None) -> None:
-        """Start what a node with this record runs. Without one it has images and containers of its own."""
+        """Start the daemons for a node with this record. Without one, it has only images and standalone containers."""
         self.runtime.start()
         self.worker.start()
         if record is not None:
@@ -70,7 +70,9 @@ class NodeDaemons:
                 self.manager.start()
 
     async def have_worker_leave(self, seconds: float) -> bool:
-        """Ask the worker to say goodbye and to remove its tasks; return whether it has said so in time, and runs on."""
+        """Ask the worker to leave and remove its tasks; return whether it confirmed in time, and so is
+        still running.
+        """
         process = self.worker.process
         if process is None:
             return False
@@ -108,9 +110,9 @@ class NodeDaemons:
         await self.until_member(say)
 
     async def until_known_to_be_locked(self) -> None:
-        """Return once the manager has said that it is locked: after a boot, whoever unlocks may be quicker than it.
+        """Wait until the manager has reported that it is locked; after a boot, the unlock request may arrive first.
 
-        Raises FailedPrecondition when it is a member, or says nothing: one that was adopted does not report again.
+        Raises FailedPrecondition if it is a member, or reports nothing: an adopted manager does not report again.
         """
         if self.manager.is_kept and not self.has_joined.is_set():
             with suppress(TimeoutError):
@@ -124,24 +126,24 @@ class NodeDaemons:
             raise Locked(LOCKED)
 
     async def stop(self) -> None:
-        """End the daemons; containers go on under what holds them, and their name server with them."""
+        """Stop the daemons. Containers keep running, and so does their DNS server."""
         await asyncio.gather(self.runtime.stop(), self.worker.stop(), self.manager.stop())
         await self.names.leave_running()
         await self.engine.leave_running()
 
     async def leave_cluster(self, *, with_worker: bool = True) -> None:
-        """End the daemons that know the cluster. Containers go on."""
+        """Stop the daemons that hold cluster state. Containers keep running."""
         await asyncio.gather(self.manager.stop(), *([self.worker.stop()] if with_worker else []))
         self.trouble = ("", "")
 
     async def end_manager(self) -> None:
-        """End this node's manager, if it runs one, and remove what it kept."""
+        """Stop this node's manager, if it runs one, and remove its state."""
         await self.manager.stop()
         self.manager.unlock_keys = ()
         shutil.rmtree(self._paths.manager, ignore_errors=True)
 
     async def _until_up(self, daemon: Daemon, event: asyncio.Event, *, what: str, remedy: str) -> None:
-        """As `_until_ready`. A full disk is named instead of the daemon's log, which it has cut short."""
+        """Like `_until_ready`, but report a full disk instead of the daemon's log, which would be truncated."""
         try:
             await _until_ready(daemon, event, what=what, remedy=remedy, among=self)
         except Unavailable as error:
@@ -150,7 +152,7 @@ class NodeDaemons:
             raise Unavailable(f"{what} did not come up: {full.message}", remedy=full.remedy) from error
 
     async def _take_up_settings(self) -> bool:
-        """End the runtime if `config.toml` is newer than what it was started with, and return whether it was."""
+        """Stop the runtime if `config.toml` has changed since it started; return whether it had."""
         try:
             is_old = self._paths.config_file.stat().st_mtime_ns > self._paths.settings_in_force.stat().st_mtime_ns
         except FileNotFoundError:
@@ -162,18 +164,18 @@ class NodeDaemons:
 
 
 async def _until_listened_to(socket: Path) -> None:
-    """Spare the command after `init` or `join` a runtime that still starts. The node is a member in any case."""
+    """Wait for a restarting runtime, for the command that follows `init` or `join`. A timeout is not an error."""
     with suppress(TimeoutError):
         async with asyncio.timeout(_RESTART_SECONDS):
             while True:
                 with suppress(ConnectionError, FileNotFoundError):
                     (await asyncio.open_unix_connection(socket))[1].close()
                     return
-                await asyncio.sleep(LOOK_SECONDS)  # the runtime tells pyswarmd nothing
+                await asyncio.sleep(LOOK_SECONDS)  # the runtime does not notify pyswarmd
 
 
 async def _until_ready(daemon: Daemon, event: asyncio.Event, *, what: str, remedy: str, among: NodeDaemons) -> None:
-    """Wait for `event`. Raises Locked when the daemon turns out to be locked, Unavailable in the end."""
+    """Wait for `event`. Raises Locked if the daemon is locked, and Unavailable on a timeout or crash loop."""
     async with asyncio.TaskGroup() as group:
         news = group.create_task(_first_of(event, daemon.locked, daemon.fails))
         patience = group.create_task(until_in_vain(among.are_busy))

@@ -1,4 +1,4 @@
-"""Write `node.json`: whole, and synced before it counts."""
+"""Write `node.json` atomically and durably."""
 
 import json
 import os
@@ -8,7 +8,7 @@ from pyswarm.proto.node_record import NodeRecord, to_json
 
 
 def write(path: Path, record: NodeRecord) -> None:
-    """Replace the record: written aside, synced, renamed."""
+    """Replace the record: write a temporary file, fsync it, and rename it."""
     path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
     aside = path.with_suffix(".new")
     with aside.open("w") as file:

@@ -1,4 +1,4 @@
-"""Have processes that end with their answer (proto/one_shot.py) do what would make pyswarmd large."""
+"""Run one-shot subprocesses (proto/one_shot.py) for work whose imports would make pyswarmd large."""
 
 import asyncio
 import json
@@ -15,7 +15,7 @@ _ERRORS = {cls.code: cls for cls in vars(errors).values() if isinstance(cls, typ
 
 class OneShots(Protocol):
     async def __call__(self, module: str, options: Mapping[str, Any]) -> dict[str, Any]:
-        """Return what the module answers to the options. Raises the SwarmError that it answers with."""
+        """Run the module with the options and return its result. Raises the SwarmError that it reports."""
 
 
 def one_shots_of(paths: NodePaths) -> OneShots:

@@ -1,7 +1,7 @@
-"""Find out whether this machine is reached at the address that others are to use.
+"""Check that this machine is reachable at its advertise address.
 
-It need not have the address itself: behind a translating router, or with a cloud's public address, it is reached at one
-that no card of its own has. So it calls itself there.
+The address need not be local: behind NAT, or with a cloud's public address, no local interface has it. In that case the
+machine connects to itself through that address.
 """
 
 import asyncio
@@ -14,11 +14,11 @@ from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.proto.paths import API_PORT
 
 REACH_SECONDS = 3.0
-"""TCP asks again after one second."""
+"""Allows for TCP's SYN retransmission after one second."""
 
 
 async def check_reached(address: str, *, port: int = API_PORT) -> None:
-    """Raise FailedPrecondition when nothing that is sent to `address` comes back to this machine."""
+    """Raise FailedPrecondition if a connection to `address` does not reach this machine."""
     if not address or _has(address):
         return
     word = os.urandom(16)
@@ -32,7 +32,7 @@ async def check_reached(address: str, *, port: int = API_PORT) -> None:
     try:
         server = await asyncio.start_server(answer, "::" if ip_address(address).version == 6 else "0.0.0.0", port)
     except OSError:
-        return  # the manager cannot have the port either, and says so
+        return  # the manager cannot bind the port either, and will report that
     async with server:
         if await _heard_at(address, port) != word:
             raise FailedPrecondition(
@@ -42,7 +42,7 @@ async def check_reached(address: str, *, port: int = API_PORT) -> None:
 
 
 def _has(address: str) -> bool:
-    """Whether a card of this machine has the address."""
+    """Whether a local interface has the address."""
     family = socket.AF_INET6 if ip_address(address).version == 6 else socket.AF_INET
     with socket.socket(family, socket.SOCK_DGRAM) as probe:
         try:

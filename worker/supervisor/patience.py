@@ -1,7 +1,7 @@
-"""How long pyswarmd waits for a daemon to come up, and how it shows meanwhile that it still does.
+"""pyswarmd's timeout for a daemon to come up, and the progress messages that it sends meanwhile.
 
-A slow or throttled machine needs minutes for what takes others a second. So only the time counts in which no daemon had
-anything to do: then they wait for something that is not coming, such as a manager behind a firewall.
+A slow or throttled machine needs minutes for what takes others a second. The timeout therefore counts only the time in
+which all daemons are idle, which means that they are waiting for something such as a manager behind a firewall.
 """
 
 import asyncio
@@ -12,22 +12,22 @@ from pyswarm.proto.silence import COMING_UP_SECONDS_MAX, FIRST_SESSION_SECONDS
 LOOK_SECONDS = 0.25
 
 REMINDER_SECONDS = 15.0
-"""Commands give up on a pyswarmd that says nothing for several times as long."""
+"""CLI commands give up on a pyswarmd that sends nothing for several times as long."""
 
 
 async def until_in_vain(is_busy: Callable[[], bool]) -> float:
-    """Return, with the seconds that have passed, once it is no use to wait any longer."""
+    """Return the elapsed seconds once the idle timeout or the overall limit is reached."""
     now = asyncio.get_running_loop().time
     began, idle_seconds = now(), 0.0
     while idle_seconds < FIRST_SESSION_SECONDS and now() - began < COMING_UP_SECONDS_MAX:
         await asyncio.sleep(LOOK_SECONDS)
-        # By looks, not by the clock: where this process is kept waiting, so are the others.
+        # Count polls, not clock time: if this process is starved of CPU, so are the daemons.
         idle_seconds += 0.0 if is_busy() else LOOK_SECONDS
     return now() - began
 
 
 class Progress:
-    """Passes on what an operation says, and repeats the last of it while the operation is silent."""
+    """Forwards an operation's progress messages, and repeats the last one periodically."""
 
     def __init__(self, send: Callable[[str], Awaitable[None]], trouble: Callable[[], str]) -> None:
         self._send, self._trouble = send, trouble

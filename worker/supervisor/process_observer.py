@@ -1,4 +1,4 @@
-"""Sample one process repeatedly and keep the evidence that `hang_detection.py` judges."""
+"""Sample one process repeatedly and collect the evidence that `hang_detection.py` evaluates."""
 
 import socket
 from dataclasses import dataclass

@@ -44,7 +44,7 @@ def sample_process(pid: int, *, at: float, heartbeat: int | None, socket: Socket
 
 
 def wait_channel(pid: int) -> str:
-    """Return the kernel function in which the main thread sleeps; empty if it runs or the kernel does not say."""
+    """Return the kernel function in which the main thread sleeps; empty if it runs or the kernel does not expose it."""
     return _read(f"/proc/{pid}/wchan").removeprefix("0")
 
 

@@ -1,4 +1,4 @@
-"""Processes by pid and start time, and waiting for their end through a pidfd: children and adopted ones alike."""
+"""Identify processes by pid and start time, and wait for their exit through a pidfd, whether children or adopted."""
 
 import asyncio
 import json
@@ -34,7 +34,7 @@ class Process:
 
     @classmethod
     def with_arguments(cls, *alternatives: Sequence[str], besides: "Process | None" = None) -> "Process | None":
-        """Return a process of this user that has exactly one of these rows of arguments."""
+        """Return a process of this user whose argument list is exactly one of these."""
         wanted = [list(arguments) for arguments in alternatives]
         return next(cls.matching(lambda arguments: arguments in wanted, besides=besides), None)
 
@@ -136,7 +136,7 @@ def _reap(pid: int) -> int | None:
     try:
         reaped, status = os.waitpid(pid, os.WNOHANG)
     except ChildProcessError:
-        return None  # adopted: its parent is somebody else
+        return None  # adopted: it is not our child
     return os.waitstatus_to_exitcode(status) if reaped else None
 
 

@@ -1,6 +1,6 @@
-"""What pyswarmd can be asked on its socket: one class for each operation (docs/reference/seams.md).
+"""Requests on pyswarmd's socket: one class per operation (docs/reference/seams.md).
 
-Members that an operation does not know are left alone: a newer command may say more than this pyswarmd can use.
+Unknown fields are ignored, because a newer CLI may send more than this pyswarmd understands.
 """
 
 from collections.abc import Mapping
@@ -15,18 +15,19 @@ from pyswarm.proto.paths import API_PORT, RAFT_PORT
 Said = Mapping[str, Any]
 
 LABEL_BYTES_MAX = 8 * 1024
-"""Well within what managers keep of a node: else it would be admitted, and refused its sessions."""
+"""Well within the managers' limit for a node; otherwise the node would be admitted and then refused sessions."""
 
 
 @dataclass(frozen=True)
 class Status:
-    """Who is this node, and which of its daemons run?"""
+    """Report this node's identity and the state of its daemons."""
 
 
 @dataclass(frozen=True)
 class Begin:
-    """What every way to become a node has in common. `options` is all that was said: the one-shot that makes the
-    node's keys reads the rest."""
+    """Base of the operations that make this machine a node. `options` is the whole request, from which the one-shot
+    command that creates the node's keys reads the other fields.
+    """
 
     advertise_addr: str
     listen_addr: str
@@ -61,14 +62,14 @@ class ForceNewCluster:
 
 @dataclass(frozen=True)
 class Readdress:
-    """Be found at another address."""
+    """Change the advertise address."""
 
     address: str
 
 
 @dataclass(frozen=True)
 class Leave:
-    """Belong to no cluster."""
+    """Leave the cluster."""
 
     force: bool = False
 
@@ -82,7 +83,7 @@ class Unlock:
 
 @dataclass(frozen=True)
 class EndTasks:
-    """The machine goes down: stop the tasks within so many seconds, then end the daemons."""
+    """The machine is shutting down: stop the tasks within `seconds`, then stop the daemons."""
 
     seconds: float
 
@@ -99,17 +100,17 @@ class Session:
 
 @dataclass(frozen=True)
 class Left:
-    """The worker has left the cluster, as it was told to, and has removed all that belonged to it."""
+    """The worker has left the cluster as requested, and has removed all of the cluster's resources."""
 
 
 @dataclass(frozen=True)
 class Names:
-    """The worker has come to need the name server, or needs it no longer."""
+    """The worker has started or stopped needing the DNS server."""
 
 
 @dataclass(frozen=True)
 class Trouble:
-    """What keeps the worker from the managers; no message when nothing does any more."""
+    """Why the worker cannot reach the managers. An empty message clears the problem."""
 
     message: str
     remedy: str
@@ -117,21 +118,21 @@ class Trouble:
 
 @dataclass(frozen=True)
 class UnlockKeys:
-    """What opens the manager's state has changed."""
+    """The manager's unlock keys have changed."""
 
     keys: tuple[str, ...]
 
 
 @dataclass(frozen=True)
 class Managers:
-    """The cluster's managers are these."""
+    """The current list of the cluster's managers."""
 
     managers: tuple[ManagerAddress, ...]
 
 
 @dataclass(frozen=True)
 class SetRole:
-    """The managers want this node in that role, after so many promotions."""
+    """The role that the managers have assigned to this node, and its promotion count."""
 
     role: Role
     promotions: int = 0

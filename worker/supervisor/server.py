@@ -1,4 +1,4 @@
-"""pyswarmd's unix socket: one JSON object a line each way (docs/reference/seams.md)."""
+"""pyswarmd's unix socket server: one JSON object per line in each direction (docs/reference/seams.md)."""
 
 import asyncio
 import json
@@ -31,7 +31,7 @@ class SupervisorServer:
         self._path.parent.mkdir(parents=True, exist_ok=True)
         self._path.unlink(missing_ok=True)
         listener = socket.socket(socket.AF_UNIX)
-        # Nothing is awaited meanwhile: a daemon that another task starts would keep this mask for good.
+        # Do not await here: a daemon started by another task would inherit this umask.
         before = os.umask(0o177)
         try:
             listener.bind(str(self._path))
@@ -71,11 +71,11 @@ class SupervisorServer:
 
     async def _answer(self, line: bytes, send: Callable[[Answer], Awaitable[None]]) -> Answer:
         async def say(text: str) -> None:
-            # A client that has gone away does not stop what it asked for.
+            # The operation continues even if its client has disconnected.
             try:
                 await send({"progress": text})
             except ConnectionError:
-                log.debug("nobody listens to the progress")
+                log.debug("failed to send progress: the client has disconnected")
 
         progress = Progress(say, lambda: self._membership.daemons.trouble[0])
         async with asyncio.TaskGroup() as group:
@@ -97,7 +97,7 @@ class SupervisorServer:
         except ValueError as error:
             return _refusal(InvalidArgument(f"not a request: {error}"))
         except Exception as error:
-            # Its name alone: keys and tokens are among the arguments.
+            # Log only the operation's name: its arguments include keys and tokens.
             log.exception("a request failed", op=op)
             return _refusal(Internal(f"{type(error).__name__}: {error}"))
 

@@ -1,4 +1,4 @@
-"""Tell systemd that pyswarmd is ready, and that its event loop turns (sd_notify(3)). Without systemd: nothing."""
+"""sd_notify(3): report readiness and watchdog keepalives to systemd. Does nothing without systemd."""
 
 import asyncio
 import os
@@ -11,7 +11,7 @@ log = get_logger(__name__)
 
 class Systemd:
     def __init__(self) -> None:
-        """Takes systemd's variables out of the environment: daemons and containers must not speak for pyswarmd."""
+        """Remove systemd's variables from the environment, so that daemons and containers cannot notify as pyswarmd."""
         address = os.environ.pop("NOTIFY_SOCKET", "")
         microseconds = os.environ.pop("WATCHDOG_USEC", "")
         watched = os.environ.pop("WATCHDOG_PID", str(os.getpid()))
@@ -26,10 +26,10 @@ class Systemd:
             with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK) as line:
                 line.sendto(state.encode(), self._address)
         except OSError as error:
-            log.warning("systemd could not be told", state=state, reason=str(error))
+            log.warning("failed to notify systemd", state=state, reason=str(error))
 
     async def keep_alive(self) -> None:
-        """Run until cancelled, if there is a watchdog. Two words in a row may be lost."""
+        """Send watchdog keepalives until cancelled, if there is a watchdog. Losing two in a row is tolerated."""
         while self._watchdog_seconds:
             self.tell("WATCHDOG=1")
             await asyncio.sleep(self._watchdog_seconds / 4)

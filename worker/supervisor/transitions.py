@@ -1,4 +1,4 @@
-"""What a node is to its cluster after each operation (pure)."""
+"""Compute the node record that results from each membership operation (pure)."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
@@ -10,7 +10,7 @@ from pyswarm.proto.paths import API_PORT
 
 @dataclass(frozen=True)
 class Made:
-    """What a one-shot has made for a node that begins: who it is, and with what its manager's state is opened."""
+    """The result of the one-shot command that creates a node: its ids, and its manager's unlock key."""
 
     node_id: str
     cluster_id: str
@@ -22,7 +22,7 @@ class Made:
 
 
 def first_manager(made: Made, *, advertise_addr: str, listen_addr: str, raft_id: str, is_new: bool) -> NodeRecord:
-    """A cluster begins with this node: a new one, which its manager has to found, or one from a backup."""
+    """The record of a cluster's first manager: of a new cluster, which it must bootstrap, or of a restored one."""
     return NodeRecord(
         node_id=made.node_id,
         cluster_id=made.cluster_id,
@@ -45,7 +45,7 @@ def joined(
     remote: str,
     raft_id: str,
 ) -> NodeRecord:
-    """The cluster at `remote` has taken this machine in."""
+    """The record of a node that has joined the cluster at `remote`."""
     return NodeRecord(
         node_id=made.node_id,
         cluster_id=made.cluster_id,
@@ -65,21 +65,21 @@ def alone(record: NodeRecord, *, advertise_addr: str, raft_id: str) -> NodeRecor
 
 
 def readdressed(record: NodeRecord, address: str) -> NodeRecord:
-    """The node is found at another address."""
+    """The node has a new advertise address."""
     own = _itself(record.node_id, address, record.port)
     managers = tuple(own if manager.node_id == own.node_id else manager for manager in record.managers)
-    # Packets that were told to take the address that is no more take the new one.
+    # A data path address that equalled the old advertise address follows it.
     data_path_addr = address if record.data_path_addr == record.advertise_addr != "" else record.data_path_addr
     return replace(record, advertise_addr=address, data_path_addr=data_path_addr, managers=managers)
 
 
 def with_data_path(record: NodeRecord, address: str) -> NodeRecord:
-    """Containers' packets take this address. None at all is no news."""
+    """Set the data path address. An empty one leaves it unchanged."""
     return replace(record, data_path_addr=address or record.data_path_addr)
 
 
 def with_labels(record: NodeRecord, labels: tuple[tuple[str, str], ...]) -> NodeRecord:
-    """The node says this of itself."""
+    """Set the labels that the node reports."""
     return replace(record, labels=labels)
 
 
@@ -89,7 +89,7 @@ def with_port(record: NodeRecord, port: int) -> NodeRecord:
 
 
 def demoted(record: NodeRecord, promotions: int) -> NodeRecord:
-    """The node runs no manager. Also the first half of a promotion: what a manager before has left must go."""
+    """The node runs no manager. Also the first half of a promotion, which must discard any earlier manager's state."""
     return replace(record, role="worker", promotions=promotions, bootstrap=None)
 
 
@@ -100,12 +100,12 @@ def promoted(record: NodeRecord, *, raft_id: str) -> NodeRecord:
 
 
 def became_member(record: NodeRecord) -> NodeRecord:
-    """The node's manager is one of the consensus group."""
+    """The node's manager has become a Raft member."""
     return replace(record, bootstrap=None)
 
 
 def with_managers(record: NodeRecord, managers: tuple[ManagerAddress, ...]) -> NodeRecord:
-    """The managers of the cluster are these. None at all is no news."""
+    """Set the cluster's managers. An empty list leaves them unchanged."""
     return replace(record, managers=managers or record.managers)
 
 

@@ -1,12 +1,12 @@
-/* Write a piece of a file and sync it, in a thread that never needs the interpreter's lock. Who uses it, and the same
- * in Python: manager/raft/disk/thread.py.
+/* Write a buffer to a file and fdatasync it, in a thread that never takes the GIL. The caller, and the pure Python
+ * fallback, are in manager/raft/disk/thread.py.
  *
- * One write at a time: `post` hands it over, `take` brings back how it ended. In between, `wait` waits for the end
- * for a bounded time, and `arm` has the end announced by an eventfd. The thread has a copy of the bytes, and whoever
- * lets go of what is shared last frees it: a disk that never answers keeps nobody waiting, not even `close`.
+ * One write at a time: `post` submits it and `take` returns its result. In between, `wait` blocks for a bounded time,
+ * and `arm` requests an eventfd notification on completion. The thread works on a copy of the bytes, and the shared
+ * state is reference counted, so a hung disk blocks no caller, not even `close`.
  *
- * Behind a write it may be asked to fill a piece of the file with zeros, which nobody is told of: the next write may be
- * posted meanwhile and begins when that is done. Why that is worth it: wal.py.
+ * A write may also request that a range be zero-filled afterwards. That has no completion notice: the next write may be
+ * posted meanwhile, and starts when the fill is done. wal.py explains why this pays off.
  */
 
 #define PY_SSIZE_T_CLEAN
@@ -23,13 +23,13 @@
 #include <unistd.h>
 
 #define STACK_BYTES (128 * 1024)
-#define KEPT_BYTES (1024 * 1024) /* of a buffer: the pages of a fresh one cost more than the copy into it */
+#define KEPT_BYTES (1024 * 1024) /* largest buffer reused: faulting in a new one costs more than the copy into it */
 
 static const char zeros[64 * 1024];
 
 enum state { IDLE, POSTED, DONE };
 
-/* What the interpreter's side and the thread share; `mutex` guards all of it, and nobody holds it while writing. */
+/* State shared by the Python side and the thread. `mutex` guards all of it, and is not held during I/O. */
 struct shared {
     pthread_mutex_t mutex;
     pthread_cond_t posted, done;
@@ -44,9 +44,9 @@ struct shared {
     char *data;
     size_t room; /* bytes that `data` can hold */
     int error;
-    off_t zeros_from, zeros_to; /* to be filled behind this write */
+    off_t zeros_from, zeros_to; /* range to zero-fill after this write */
     int is_filling;
-    int fill_error; /* told as the error of the next write; the thread's own */
+    int fill_error; /* reported as the error of the next write; used only by the thread */
 };
 
 static void let_go(struct shared *shared)
@@ -97,7 +97,7 @@ static int fill_and_sync(int descriptor, off_t from, off_t to)
     return fdatasync(descriptor) ? errno : 0;
 }
 
-/* Say how the write has ended and fill what is to be filled behind it. Without the mutex. */
+/* Publish the write's result, then zero-fill the requested range. Called without the mutex. */
 static void finish(struct shared *shared, int error)
 {
     pthread_mutex_lock(&shared->mutex);
@@ -114,7 +114,7 @@ static void finish(struct shared *shared, int error)
             abort();
     }
     pthread_mutex_unlock(&shared->mutex);
-    /* Whoever is woken needs the mutex: it would sleep again at once. */
+    /* Broadcast after unlocking: a woken waiter needs the mutex, and would otherwise block again at once. */
     pthread_cond_broadcast(&shared->done);
     if (from >= to)
         return;
@@ -281,7 +281,7 @@ static PyObject *writer_post(Writer *self, PyObject *arguments)
     pthread_mutex_lock(&shared->mutex);
     int is_idle = shared->state == IDLE;
     pthread_mutex_unlock(&shared->mutex);
-    /* While it is idle nobody else looks at the rest: the interpreter's lock keeps other callers away. */
+    /* While idle, the thread does not touch the other fields, and the GIL excludes other callers. */
     int has_room = is_idle && make_room(shared, (size_t)data.len);
     if (has_room) {
         memcpy(shared->data, data.buf, (size_t)data.len);
@@ -305,7 +305,7 @@ static PyObject *writer_post(Writer *self, PyObject *arguments)
     Py_RETURN_NONE;
 }
 
-/* Wait until no write is under way; when `seconds` is negative, for ever, and until nothing is being filled either. */
+/* Wait for the write in flight. If `seconds` is negative, wait without a timeout, and for the zero-fill too. */
 static int wait_until_done(struct shared *shared, double seconds)
 {
     struct timespec end;

@@ -1,5 +1,5 @@
 class Writer:
-    """A thread that writes and syncs one piece of a file at a time, without the interpreter's lock."""
+    """A thread that writes and syncs one buffer at a time, without the GIL."""
 
     def __init__(self) -> None: ...
     def fileno(self) -> int: ...

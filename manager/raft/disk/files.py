@@ -1,8 +1,8 @@
-"""The file operations that journal and snapshots need, as a port: all that must survive a crash goes through here.
+"""The file system interface of the journal and snapshots. Everything that must survive a crash goes through it.
 
-The real disk is beside it; the simulator has one that loses what was not synced, tears writes, flips bits, fills
-up and stalls. Only these operations may be assumed: bytes written are durable after `sync` of their descriptor, a
-file's existence or name after `sync_directory` of its directory, and nothing else, in whatever order it was done.
+`RealDisk` implements it. The simulator's disk loses unsynced data, tears writes, flips bits, fills up and stalls.
+Callers may assume only this: written bytes are durable after `sync` of their descriptor, and a file's existence or name
+after `sync_directory` of its directory. The order of other operations guarantees nothing.
 
 Every call blocks and may raise OSError; callers run them in a thread.
 """
@@ -15,12 +15,11 @@ from pyswarm.proto.certificate_files import sync_directory
 
 
 class Disk(Protocol):
-    """What is assumed of a file system. Descriptors are the disk's own; `close` ends them."""
+    """The assumed file system semantics. Descriptors are specific to the implementation; `close` releases them."""
 
     @property
     def has_system_descriptors(self) -> bool:
-        """Whether `write` and `sync` do no more than the system's calls of the same names, so that whoever has a
-        descriptor may call those itself."""
+        """Whether descriptors are real file descriptors, on which a caller may write and sync directly."""
 
     def make_directory(self, path: Path) -> None:
         """Make `path` and its parents, mode 0700, where they are missing."""
@@ -45,7 +44,7 @@ class Disk(Protocol):
     def truncate(self, descriptor: int, size: int) -> None: ...
 
     def sync(self, descriptor: int) -> None:
-        """Return when all that was written is on the disk. After an error nothing is known: never try again."""
+        """Return when all written data is on disk. After an error the file's state is unknown: never retry."""
 
     def close(self, descriptor: int) -> None: ...
 

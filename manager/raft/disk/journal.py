@@ -1,10 +1,10 @@
-"""The log of one member: in memory for the core, staged for the disk, and what of it is known to be durable.
+"""A member's Raft log: entries in memory, changes staged for the WAL, and the durable position.
 
-The core sees a list of entries (command, index, term) through PySyncObj's Journal interface and believes in it
-at once. Everything it changes is staged; `take` hands out all that is staged as one frame, `mark_durable` is told
-when that frame is on the disk. Until then nothing that depends on it may leave this member (gate.py), and the
-leader's own copy does not count (guard.py). Term, vote and commit index travel in every frame, so each segment
-of the write-ahead log (wal.py) can be read without those before it.
+The core sees a list of entries (command, index, term) through PySyncObj's Journal interface, and treats changes as
+immediate. Every change is staged; `take` returns all staged changes as one frame, and `mark_durable` is called once
+that frame is on disk. Until then, no message that depends on it may be sent (gate.py), and the leader's copy does not
+count towards a majority (guard.py). Every frame includes the term, vote and commit index (the hard state), so each
+segment of the write-ahead log (wal.py) can be read without the earlier ones.
 """
 
 from collections.abc import Iterable
@@ -27,20 +27,20 @@ class Add(Struct, frozen=True, array_like=True, tag=0):
 
 
 class Cut(Struct, frozen=True, array_like=True, tag=1):
-    """All entries from `index` on are gone."""
+    """Truncate the log: remove all entries from `index` on."""
 
     index: int
 
 
 class Reset(Struct, frozen=True, array_like=True, tag=2):
-    """All entries are gone: a snapshot takes their place."""
+    """Remove all entries, because a snapshot replaces them."""
 
 
 Operation = Add | Cut | Reset
 
 
 class Frame(Struct, frozen=True, array_like=True):
-    """One durable step. `peers` is whom a member without a snapshot was told about when it was made."""
+    """One WAL record. `peers` are the initial members given to a member that has no snapshot yet."""
 
     format: Literal[1]
     term: int
@@ -72,13 +72,15 @@ def decode_frame(content: bytes) -> Frame:
 
 
 class Journal(list[Entry], CoreJournal):  # type: ignore[misc]
-    """The entries by place, as the core wants them: place 0 is `first_index`. Changed by the methods below only.
+    """The log entries as the core expects them: offset 0 is `first_index`. Modify only through the methods below.
 
-    A list itself, because the core looks at its log dozens of times for each entry.
+    It subclasses list for speed, because the core accesses its log dozens of times per entry.
     """
 
     def __init__(self, *, tail_entries: int = 0, tail_bytes: int = 0) -> None:
-        """How many of the entries that a snapshot covers are kept for slow followers, and how large they may be."""
+        """The arguments limit how many compacted entries, and how many bytes of them, are retained for slow
+        followers.
+        """
         super().__init__()
         self._tail_entries = tail_entries
         self._tail_bytes = tail_bytes
@@ -86,16 +88,18 @@ class Journal(list[Entry], CoreJournal):  # type: ignore[misc]
         self._bytes = 0
         self._covered: list[Entry] = []
         self.term = 0
-        """The present one: the core's own, which it tells as it changes."""
+        """The current term, which the core sets whenever it changes."""
         self._voted_for = ""
         self._commit = 1
         self.peers: tuple[Member, ...] = ()
         self._operations: list[Operation] = []
         self._mark = 0
         self.position = 0
-        """Counts what was staged; a promise made now depends on all up to here."""
+        """Counts staged changes. A vote or acknowledgement sent now depends on everything up to here."""
         self.term_position = 0
-        """Where term and vote changed last; a message that shows the term depends on all up to here."""
+        """Position of the last change of term or vote. A message that reveals the term depends on everything up to
+        here.
+        """
         self.durable_position = 0
         self._taken_position = 0
         self.durable_index = 0
@@ -106,7 +110,7 @@ class Journal(list[Entry], CoreJournal):  # type: ignore[misc]
     # -- from disk
 
     def replay(self, frames: Iterable[Frame]) -> None:
-        """Become what the frames say. Raises JournalDamaged when they do not fit each other."""
+        """Rebuild the log from WAL frames. Raises JournalDamaged if they are inconsistent."""
         for frame in frames:
             self.term, self._voted_for, self._commit = frame.term, frame.voted_for, frame.commit
             self.peers = frame.peers
@@ -126,10 +130,10 @@ class Journal(list[Entry], CoreJournal):  # type: ignore[misc]
             self._push((operation.command, operation.index, operation.term))
 
     def begin_at_snapshot(self, before: Entry, last: Entry) -> None:
-        """Let the log begin with the two entries the snapshot ends with, keeping what follows them.
+        """Make the log begin with the snapshot's last two entries, keeping the entries after them.
 
-        A crash between writing a snapshot and cutting the log leaves them apart; the core would then throw the
-        whole log away, acknowledged entries included.
+        A crash between writing a snapshot and compacting the log leaves the two misaligned. The core would then discard
+        the whole log, including acknowledged entries.
 
         Raises:
             JournalDamaged: entries between the snapshot and the log are missing.
@@ -178,16 +182,16 @@ class Journal(list[Entry], CoreJournal):  # type: ignore[misc]
         self._covered += self._drop_before(place)
 
     def take_covered(self) -> list[Entry]:
-        """Return what snapshots cover and the log holds no more, for the caller to free beside the loop."""
+        """Return the compacted entries, for the caller to free off the event loop."""
         covered, self._covered = self._covered, []
         return covered
 
     def setRaftCommitIndex(self, raftCommitIndex: int) -> None:
-        # Not urgent: it goes with the next frame. One that is lost is learnt again from the leader.
+        # Not urgent: it is written with the next frame. If it is lost, the leader sends it again.
         self._commit = raftCommitIndex
 
     def getRaftCommitIndex(self) -> int:
-        # Below what a snapshot covers it never is; above the end of the log it says nothing.
+        # It is never below the snapshot's index, and is meaningless beyond the end of the log.
         return min(self._commit, self.last_index) if self else 1
 
     def setCurrentTerm(self, term: int, votedForNodeId: str | None) -> None:
@@ -196,7 +200,7 @@ class Journal(list[Entry], CoreJournal):  # type: ignore[misc]
         self.term_position = self.position
 
     def getCurrentTerm(self) -> int:
-        # As the core has it: never older than the last entry.
+        # As in the core, the term is never older than that of the last entry.
         self.term = max(self.term, self.last_term)
         return self.term
 
@@ -209,7 +213,7 @@ class Journal(list[Entry], CoreJournal):  # type: ignore[misc]
     def _destroy(self) -> None:
         """The engine flushes and closes."""
 
-    # -- what the guard and the engine ask
+    # -- for the guard and the engine
 
     @property
     def first_index(self) -> int:
@@ -240,7 +244,7 @@ class Journal(list[Entry], CoreJournal):  # type: ignore[misc]
 
     @property
     def is_staged(self) -> bool:
-        """Whether something waits to be written that somebody may wait for."""
+        """Whether there are staged changes that have not been taken for writing."""
         return self.position > self._taken_position
 
     def take(self) -> Staged:
@@ -255,12 +259,12 @@ class Journal(list[Entry], CoreJournal):  # type: ignore[misc]
     def mark_durable(self, staged: Staged) -> None:
         """The frame, and all before it, is on the disk."""
         self.durable_position = staged.position
-        # What was cut since has lowered it already, and what was added behind the cut is not on the disk.
+        # A truncation since then has already lowered the index, and entries appended after it are not on disk.
         if not any(isinstance(o, Cut | Reset) for o in self._operations):
             self.durable_index = staged.last_index
 
     def tell_peers(self, peers: tuple[Member, ...]) -> None:
-        """Remember whom this member was told about, until its first snapshot names the members."""
+        """Record the initial members, which apply until the first snapshot arrives."""
         self.peers = peers
         self.position += 1
 
@@ -285,7 +289,7 @@ class Journal(list[Entry], CoreJournal):  # type: ignore[misc]
         self._keep_changes(lambda i: i < index)
 
     def _drop_before(self, place: int) -> list[Entry]:
-        """Return what was dropped: to free thousands of entries takes the loop too long."""
+        """Return the dropped entries, because freeing thousands of them would block the event loop."""
         dropped = self[: max(0, place)]
         if dropped:
             self._bytes -= sum(len(e[0]) for e in dropped)

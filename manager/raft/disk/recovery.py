@@ -1,8 +1,8 @@
-"""Take a group's state off a disk, and plant it as the first state of a new group: for the day a quorum is lost.
+"""Disaster recovery: read a Raft group's state from disk, and write it as the initial state of a new group.
 
-Not part of consensus: whoever runs this has decided that the other members will not come back. The whole log counts,
-also entries that are not known to be committed: what was acknowledged is among them, and nobody is left who could have
-decided otherwise. The manager must not be running.
+This bypasses consensus: the operator has decided that the other members will not return. The whole log is applied,
+including entries not known to be committed, because acknowledged writes may be among them and no other member is left
+to contradict them. The manager must not be running.
 """
 
 from pathlib import Path
@@ -21,11 +21,11 @@ from pyswarm.proto.errors import FailedPrecondition
 
 
 def read_all(directory: Path, *, sealer: Sealer, machine: StateMachine) -> tuple[int, int]:
-    """Bring `machine` to the end of the log on this disk; return (index, term) of its last entry. Blocking.
+    """Apply the whole log on this disk to `machine`; return (index, term) of its last entry. Blocking.
 
     Raises:
         FailedPrecondition: there is no state.
-        JournalDamaged, RaftSnapshotDamaged: it cannot be believed, and says what to do.
+        JournalDamaged, RaftSnapshotDamaged: the state is corrupt; includes a remedy.
     """
     found = SnapshotStore(directory / "snapshots", sealer).open_newest()
     if found is None:

@@ -1,15 +1,15 @@
-"""Raft snapshots on disk: the state machine's pieces in sealed frames, complete or absent.
+"""Raft snapshot files: the state machine's chunks in encrypted frames, written atomically.
 
     file  = magic, version, salt, frame*
-    frame = length, AES-256-GCM(kind byte, content): a header, pieces, and an end that counts them
+    frame = length, AES-256-GCM(kind byte, content): a header, chunks, and an end frame with the frame count
 
-A file is written aside, synced, read again to the end, renamed, and its directory synced; only then are older ones
-deleted, and journal segments that it covers. It is synced bit by bit, so that the journal's own small syncs never
-queue behind all of it. The same frames, opened, travel to a follower that has fallen behind (install.py), which seals
-them under its own key.
+A snapshot is written to a temporary file, synced, verified by reading it back, and renamed; then its directory is
+synced. Only then are older snapshots and covered journal segments deleted. It is synced incrementally, so that the
+journal's small syncs never queue behind the whole file. The same frames, decrypted, are sent to a lagging follower
+(install.py), which encrypts them under its key.
 
-Blocking; the engine calls it from a thread. Only what a follower receives it adds on its loop: that writes, and syncs
-nothing.
+Blocking; the engine calls it from a thread. The exception is a follower adding received frames on its event loop, which
+writes but does not sync.
 """
 
 import struct
@@ -48,7 +48,7 @@ class RaftSnapshotDamaged(Internal):
 
 
 class SnapshotHeader(Struct, frozen=True, array_like=True):
-    """Where the snapshot stands: `last` is the last entry it covers, `before` the one before; `members` at `last`."""
+    """Snapshot metadata: `last` is the last entry covered, `before` the one before it, `members` those at `last`."""
 
     before: Entry
     last: Entry
@@ -85,7 +85,7 @@ def decode_header(frame: bytes) -> SnapshotHeader:
 
 
 class SnapshotWriter:
-    """One snapshot on its way to the disk: frames in order, then `finish`, or `abort`."""
+    """Writes one snapshot: `add` its frames in order, then `sync` and `publish`, or `abort`."""
 
     def __init__(self, path: Path, aside: Path, sealer: Sealer, entropy: Entropy, disk: Disk) -> None:
         self._path = path
@@ -103,7 +103,7 @@ class SnapshotWriter:
         self._descriptor: int | None = disk.create(aside, 0)
 
     def add(self, frame: bytes) -> None:
-        """Write one frame: kind byte and content. Raises RaftSnapshotDamaged when it cannot come at this place."""
+        """Write one frame: kind byte and content. Raises RaftSnapshotDamaged if it is not valid at this position."""
         kind = frame[:1]
         if self._is_ended or (kind == HEADER) != (self._number == 0) or len(frame) > FRAME_BYTES_MAX * 4:
             raise RaftSnapshotDamaged(f"frame {self._number} of a snapshot cannot be {kind!r}")
@@ -124,14 +124,14 @@ class SnapshotWriter:
         self.add(END + self._number.to_bytes(8, "big"))
 
     def sync_if_much(self) -> None:
-        """Bring to the disk what was written so far, if that is much more than before."""
+        """Sync the file if enough unsynced data has accumulated."""
         assert self._descriptor is not None
         if self._offset - self._synced >= _SYNC_BYTES:
             self._disk.sync(self._descriptor)
             self._synced = self._offset
 
     def sync(self) -> Path:
-        """Bring it to the disk, still aside, and return where it is."""
+        """Sync the temporary file and return its path."""
         if not self._is_ended:
             raise RaftSnapshotDamaged("a snapshot is cut short")
         assert self._descriptor is not None
@@ -141,7 +141,7 @@ class SnapshotWriter:
         return self._aside
 
     def verify(self, rest: Callable[[], None]) -> None:
-        """Read all of the synced file again. Raises RaftSnapshotDamaged: it must not replace anything."""
+        """Read back the synced file. Raises RaftSnapshotDamaged, in which case it must not be published."""
         reader = SnapshotReader(self._aside, self._sealer, self._disk)
         try:
             decode_header(reader.next_frame() or b"")
@@ -151,12 +151,12 @@ class SnapshotWriter:
             reader.close()
 
     def publish(self) -> None:
-        """Give the synced file its name."""
+        """Rename the synced file to its final name."""
         self._disk.rename(self._aside, self._path)
         self._disk.sync_directory(self._path.parent)
 
     def abort(self) -> None:
-        """Forget what was written; what cannot be deleted now goes at the next start."""
+        """Delete the temporary file. Any leftover is removed at the next start."""
         self._close()
         with suppress(FileNotFoundError):
             self._disk.unlink(self._aside)
@@ -174,7 +174,7 @@ class SnapshotWriter:
 
 
 class SnapshotReader:
-    """The frames of one snapshot, in order, checked. Keeps the file even when a newer one replaces it."""
+    """Reads and authenticates a snapshot's frames in order. The file stays open even if a newer one replaces it."""
 
     def __init__(self, path: Path, sealer: Sealer, disk: Disk) -> None:
         self._path = path
@@ -224,7 +224,7 @@ class SnapshotReader:
         return frame
 
     def pieces(self) -> Iterator[bytes]:
-        """Yield the state machine's pieces; to be called when the header was read."""
+        """Yield the state machine's chunks. Call it after reading the header."""
         while (frame := self.next_frame()) is not None:
             if frame.startswith(PIECE):
                 yield frame[1:]
@@ -265,40 +265,40 @@ class SnapshotStore:
         for name in self._disk.names(self._directory):
             if name.endswith(_ASIDE):
                 self._disk.unlink(self._directory / name)
-        # The newest name may be one whose process was killed before it was synced.
+        # The newest file may have been renamed by a process that was killed before it synced the directory.
         self._disk.sync_directory(self._directory)
 
     def open_newest(self) -> tuple[SnapshotHeader, SnapshotReader] | None:
-        """Return the newest snapshot's header and a reader behind it, None when there is none.
+        """Return the newest snapshot's header and a reader positioned after it, or None if there is no snapshot.
 
         Raises:
-            RaftSnapshotDamaged: it cannot be believed. Older ones are no substitute: the log before it is gone.
+            RaftSnapshotDamaged: it is corrupt. An older one cannot replace it, because the log has been compacted.
         """
         while indexes := self._indexes():
-            # One that is gone by now was replaced by a newer one: that is written in another thread.
+            # If the file has vanished, another thread has replaced it with a newer one.
             with suppress(FileNotFoundError):
                 return self._open(self._path(indexes[-1]))
         return None
 
     def open_aside(self, path: Path) -> tuple[SnapshotHeader, SnapshotReader]:
-        """Open a snapshot that was received but not given its name yet."""
+        """Open a received snapshot that is still in its temporary file."""
         return self._open(path)
 
     def new_writer(self, header: SnapshotHeader) -> SnapshotWriter:
         """Begin a snapshot; its header is written."""
         self._asides += 1
         path = self._path(header.index)
-        # One of its own for every writer: a received snapshot may stand at the index of one being written.
+        # Each writer needs a unique file: a received snapshot may have the same index as one being written.
         aside = path.with_name(f"{path.name}.{self._asides}{_ASIDE}")
         writer = SnapshotWriter(path, aside, self._sealer, self._entropy, self._disk)
         writer.add(encode_header(header))
         return writer
 
     def write(self, header: SnapshotHeader, pieces: Iterable[bytes], rest: Callable[[], None] = lambda: None) -> None:
-        """Write a whole snapshot and delete older ones. `rest` is called after each small piece of work (pace.py).
+        """Write a whole snapshot and delete older ones. `pause` is called after each small unit of work (throttle.py).
 
         Raises:
-            OSError, RaftSnapshotDamaged: it could not be written, or not be read again; what was there remains.
+            OSError, RaftSnapshotDamaged: it could not be written or verified; existing snapshots are unchanged.
         """
         writer = self.new_writer(header)
         try:
@@ -316,9 +316,9 @@ class SnapshotStore:
         self.delete_before(header.index)
 
     def salts(self) -> list[bytes]:
-        """Return those of all snapshots there are: which data keys are needed to read them. Blocking."""
+        """Return the salts of all snapshots, which identify the data keys needed to read them. Blocking."""
         while True:
-            # All anew when one is gone by now: the one that replaced it may not be among them.
+            # Start over if a file has vanished: its replacement may not be in the list.
             with suppress(FileNotFoundError):
                 preambles = [self._preamble(index) for index in self._indexes()]
                 return [_PREAMBLE.unpack(found)[2] for found in preambles if len(found) == _PREAMBLE.size]

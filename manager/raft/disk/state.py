@@ -1,11 +1,11 @@
-"""What a member keeps on its disk, opened together: journal, snapshots, and the members they imply.
+"""A member's persistent Raft state: the journal, snapshots, and the membership that they imply.
 
     <directory>/journal/    the write-ahead log (wal.py)
-    <directory>/snapshots/  raft snapshots (snapshots.py), and the marker that tells the core there is one
-    <directory>/removed     there once the cluster has removed this node: which manager said so
+    <directory>/snapshots/  Raft snapshots (snapshots.py), and a marker file that shows the core that one exists
+    <directory>/removed     exists once this node was removed from the cluster; names the manager that reported it
 
-The first manager begins with a snapshot of the empty state whose only member is itself. So everybody's members
-are those of a snapshot and the changes behind it, and whoever joins always begins with a snapshot as well.
+The first manager starts with a snapshot of the empty state, with itself as the only member. Membership is therefore
+always a snapshot plus the changes after it, and a joining member always starts from a snapshot too.
 """
 
 from collections.abc import Sequence
@@ -24,18 +24,18 @@ from pyswarm.manager.sealing.sealer import Sealer
 from pyswarm.proto.entropy import Entropy
 
 FIRST_INDEX = 2
-"""Where the first manager's snapshot of the empty state stands: behind two empty entries, as the core wants it."""
+"""Index of the first manager's empty snapshot. The core requires two entries up to it, which are no-ops."""
 
 _MARKER = "present"
 
 
 class Members:
-    """The members as snapshot and log have them, and what else is known about raft ids."""
+    """The membership according to the snapshot and the log, including the raft ids of removed members."""
 
     def __init__(self, journal: Journal, rules: Rules = ALL_RULES) -> None:
         self._journal = journal
         self._rules = rules
-        # Without the rule, what a restart finds in the log and does not know committed is passed over.
+        # With the rule disabled, changes in the log that are not known to be committed at restart are ignored.
         self._unread = range(journal.getRaftCommitIndex() + 1, journal.last_index + 1)
         self._base: dict[str, Member] = {}
         self._base_index = 0
@@ -46,14 +46,14 @@ class Members:
         self._reported = (-1, -1)
 
     def rebase(self, header: SnapshotHeader) -> None:
-        """Go on from a snapshot."""
+        """Use a snapshot as the new base."""
         self._refresh()
         self._base = {member.raft_id: member for member in header.members}
         self._base_index = header.index
         self._base_removed = header.removed
 
     def present(self) -> dict[str, Member]:
-        """Return the members by raft id; without a snapshot, whom this member was told about."""
+        """Return the members by raft id; without a snapshot, the initial peers."""
         self._refresh()
         return self._present
 
@@ -80,7 +80,7 @@ class Members:
         return changes[-1][0] if changes else 0
 
     def has_changed(self) -> bool:
-        """Return, once per change, whether the members may be others than before."""
+        """Return whether the membership may have changed since the previous call."""
         self._refresh()
         changed, self._reported = self._reported != self._seen, self._seen
         return changed
@@ -128,7 +128,7 @@ class DiskState:
         self._entropy = entropy
         self._removed = directory / "removed"
         self.removed_by = self._read_removal()
-        """The node id of the manager that said this node was removed from the cluster; "" as long as nobody has."""
+        """The node id of the manager that reported this node's removal from the cluster, or ""."""
 
     def rotate_key(self) -> None:
         """Seal under a new data key from now on. Blocking; in the thread that appends to the journal."""
@@ -150,7 +150,7 @@ class DiskState:
         return self._sealer.key_count - 1
 
     def note_removal(self, by_node_id: str) -> None:
-        """Remember for good that a manager said this node was removed. Blocking, once in a member's life."""
+        """Durably record that a manager reported this node's removal. Blocking; writes at most once."""
         if self.removed_by:
             return
         self.removed_by = by_node_id
@@ -170,20 +170,20 @@ class DiskState:
             said = self._disk.read(descriptor, self._disk.size(descriptor), 0)
         finally:
             self._disk.close(descriptor)
-        # That it is there is what counts: a crash may have come between its name and its content.
+        # The file's existence is what counts: a crash may have happened before its content was written.
         return said.decode(errors="replace") or "unknown"
 
     def snapshot_taken(self, header: SnapshotHeader) -> None:
-        """A snapshot was written or received, and is on the disk.
+        """Record a snapshot that was written or received and is now on disk.
 
-        One that was being written while a newer one was received counts for nothing.
+        It is ignored if a newer one was received while it was being written.
         """
         if self.header is None or header.index > self.header.index:
             self.header = header
             self.members.rebase(header)
 
     def restore_received(self, header: SnapshotHeader, writer: SnapshotWriter) -> None:
-        """Bring a received snapshot to the disk and into the state machine; only then does it get its name.
+        """Sync a received snapshot and restore the state machine from it; only then rename it into place.
 
         Blocking. The order matters: a snapshot that cannot be restored must not be found at the next start.
         """
@@ -207,7 +207,7 @@ def has_state(directory: Path) -> bool:
 
 
 def has_journal(directory: Path) -> bool:
-    """Whether a member has run there: whom it voted for, and what it acknowledged, is in its journal."""
+    """Whether a member has run in `directory`. Its journal holds its votes and acknowledged entries."""
     return any((directory / "journal").glob("*.wal"))
 
 
@@ -222,10 +222,10 @@ def open_state(
     entropy: Entropy,
     disk: Disk = REAL_DISK,
 ) -> DiskState:
-    """Read the disk and restore `machine`; make the first state where there is none. Blocking.
+    """Read the disk and restore `machine`, creating the initial state if there is none. Blocking.
 
     Raises:
-        JournalDamaged, RaftSnapshotDamaged: it cannot be believed, and says what to do.
+        JournalDamaged, RaftSnapshotDamaged: the state is corrupt; includes a remedy.
     """
     disk.make_directory(directory)
     snapshots = SnapshotStore(directory / "snapshots", sealer, entropy, disk=disk)

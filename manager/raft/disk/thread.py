@@ -1,13 +1,12 @@
-"""The thread that writes the journal, so that a slow disk stops nothing else.
+"""The disk thread, which writes the journal so that a slow disk does not block the event loop.
 
-One job after the other, in the order in which they were given. `append` and `post` are for what is done for every
-write: they cost one hand-over each way and nothing in between, where a future of an executor costs as much processor
-time as all else that a member does for a write. For everything rare it is an executor like any other. The simulator
-has its own.
+Jobs run one at a time, in submission order. `append` and `post` are the hot path: they cost one thread handoff each
+way, whereas an executor future costs as much CPU as everything else that a member does for a write. For infrequent
+work, this is an ordinary executor. The simulator has a separate implementation.
 
-A Python thread has to fight with the loop for the interpreter's lock. So where the C extension was built, frames are
-written by a thread that never needs it (_disk_writer.c), and a follower, which has nothing more urgent to do, waits for
-that for a moment: mostly it can acknowledge at once.
+A Python thread competes with the event loop for the GIL. Where the C extension is built, frames are written by a thread
+that never takes it (_disk_writer.c). A follower, which has nothing more urgent to do, waits briefly for that write and
+can usually acknowledge at once.
 """
 
 import asyncio
@@ -34,29 +33,30 @@ CallSoon = Callable[..., object]
 """Have a function called on the loop, from any thread: its `call_soon_threadsafe`."""
 
 Job = Callable[[], Callable[[], object]]
-"""What is to be done; returns how whoever waits for it is told."""
+"""A unit of work. It returns a function that notifies the waiter."""
 
 PATIENCE_SECONDS = 0.0005
-"""How long a loop that has nothing more urgent to do may wait for the disk. A sync takes 0.1 to 0.3 ms when the disk is
-well; when it is not, this is all that the loop stands still."""
+"""How long an otherwise idle event loop may block on the disk. A sync takes 0.1 to 0.3 ms on a healthy disk; on a slow
+one, the loop is blocked for no longer than this.
+"""
 
 
 class DiskThread(Executor):
-    """A daemon thread: a disk that never answers keeps no process alive."""
+    """A daemon thread, so that a hung disk does not keep the process alive."""
 
     def __init__(self, name: str = "raft-disk") -> None:
         self._jobs: SimpleQueue[Job | None] = SimpleQueue()
         Thread(target=self._work, name=name, daemon=True).start()
 
     def append(self, wal: Wal, content: bytes, mark: int, told: Told, *, may_wait: bool) -> None:  # noqa: ARG002
-        """Append a frame to `wal`, then have `told` called on the running loop with what that raised, or None.
+        """Append a frame to `wal`, then call `on_done` on the running loop with the exception raised, or None.
 
-        `may_wait`: the loop may stand still for it for a moment.
+        `may_wait`: the loop may block briefly for the write.
         """
         self.post(partial(wal.append, content, mark), told, asyncio.get_running_loop().call_soon_threadsafe)
 
     def post(self, job: Callable[[], None], told: Told, call_soon: CallSoon) -> None:
-        """Run `job`, then have `told` called by `call_soon` with what it raised, or None."""
+        """Run `job`, then call `on_done` through `call_soon` with the exception raised, or None."""
         self._give(partial(_run, job, told, call_soon))
 
     def submit(self, fn: Callable[..., Any], /, *args: Any, **kwargs: Any) -> "Future[Any]":
@@ -67,18 +67,18 @@ class DiskThread(Executor):
                 return lambda: None
             try:
                 return partial(future.set_result, fn(*args, **kwargs))
-            except BaseException as failure:  # noqa: BLE001 - it belongs to whoever waits for it
+            except BaseException as failure:  # noqa: BLE001 - passed on to the waiter
                 return partial(future.set_exception, failure)
 
         self._give(run)
         return future
 
     async def drain(self) -> None:
-        """Return when all that was given is done, and told."""
+        """Return when all submitted jobs are done and their callbacks have run."""
         await asyncio.get_running_loop().run_in_executor(self, lambda: None)
 
     def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> None:
-        """End when all that was given is done."""
+        """Stop after all submitted jobs are done."""
         assert not wait, "the loop would stand still"
         assert not cancel_futures, "what was given is done"
         self._jobs.put(None)
@@ -92,21 +92,21 @@ class DiskThread(Executor):
 
 
 class NativeDiskThread(DiskThread):
-    """Has frames written by the C extension; all else is done by the Python thread, in turn.
+    """Writes frames through the C extension; all other jobs run in the Python thread.
 
-    Both are given work by one loop only. A frame goes to the native thread while the Python thread has nothing to do,
-    and a job of the Python thread begins when the native one has finished, so there is one order still.
+    Only one event loop submits work. A frame goes to the native thread only while the Python thread is idle, and a
+    Python job starts only after the native thread has finished, so the total order is preserved.
     """
 
     def __init__(self, name: str = "raft-disk") -> None:
         self._writer = Writer()
         self._told: Told | None = None
-        """Whom to tell of the frame under way."""
+        """The callback of the frame in flight."""
         self._loop: asyncio.AbstractEventLoop | None = None
         self._given = 0
-        """Jobs that the Python thread was given; the loop's own count."""
+        """Jobs submitted to the Python thread. Written only by the event loop."""
         self._done = 0
-        """Jobs that it has done; its own count, and grows before anybody is told."""
+        """Jobs that the Python thread has finished. Written only by that thread, before it notifies the waiter."""
         super().__init__(name)
 
     def append(self, wal: Wal, content: bytes, mark: int, told: Told, *, may_wait: bool) -> None:
@@ -120,7 +120,7 @@ class NativeDiskThread(DiskThread):
             loop.add_reader(self._writer.fileno(), self._attend, False)
         self._told = told
         self._writer.post(*frame)
-        # Not here: what the caller has left to do can be done meanwhile.
+        # Poll later, so that the caller's remaining work overlaps with the write.
         loop.call_soon(self._attend, may_wait)
 
     async def drain(self) -> None:
@@ -133,7 +133,7 @@ class NativeDiskThread(DiskThread):
         super().shutdown(wait, cancel_futures=cancel_futures)
 
     def _attend(self, may_wait: bool) -> None:
-        """Tell of the frame under way now if it is written, and else when it is."""
+        """Run the in-flight frame's callback if it is written; otherwise arm the eventfd."""
         told = self._told
         if told is not None and ((may_wait and self._writer.wait(PATIENCE_SECONDS)) or self._writer.arm()):
             self._told = None
@@ -155,7 +155,7 @@ class NativeDiskThread(DiskThread):
 
 
 def disk_thread() -> DiskThread:
-    """Return the fastest there is."""
+    """Return the native disk thread if it is available, otherwise the Python one."""
     return NativeDiskThread() if HAS_NATIVE else DiskThread()
 
 
@@ -163,12 +163,12 @@ def _run(job: Callable[[], None], told: Told, call_soon: CallSoon) -> Callable[[
     failure: BaseException | None = None
     try:
         job()
-    except BaseException as error:  # noqa: BLE001 - it belongs to whoever is told
+    except BaseException as error:  # noqa: BLE001 - passed on to the callback
         failure = error
     return partial(_tell, told, failure, call_soon)
 
 
 def _tell(told: Told, failure: BaseException | None, call_soon: CallSoon) -> None:
-    # A loop that was closed meanwhile has nobody left who waits.
+    # If the loop has been closed meanwhile, no waiter is left.
     with suppress(RuntimeError):
         call_soon(told, failure)

@@ -1,20 +1,19 @@
-"""The write-ahead log on disk: sealed frames in numbered segment files, one fdatasync per frame.
+"""The write-ahead log (WAL): encrypted frames in numbered segment files, with one fdatasync per frame.
 
     segment = header (magic, version, number, first frame's sequence, link, salt, checksum) frame*
     frame   = length, ~length, sequence, link, AES-256-GCM(content) with both headers as additional data
 
-A link is the tag of the frame before, across segments as well: every frame vouches for all before it, so none
-can be put in the place of another, not even from a copy of the same journal that went another way. Every segment
-has its own key (sealing). A segment is never appended to after a restart, so no key ever seals two frames under
-one number. Frames are written one after the other, each synced before the next: so only the last one can be torn.
-A bad frame ends its segment, and the next segment's header proves that nothing valid is missing; anything else is
-damage, and refused. What the frames mean: journal.py. How a segment is read and judged: wal_reading.py.
+A link is the authentication tag of the previous frame, also across segments. Each frame thus authenticates all earlier
+ones, so none can be substituted, not even from a diverged copy of the same journal. Every segment has a separate key
+(see `sealing`). A segment is never appended to after a restart, so no key encrypts two frames with the same sequence
+number. Each frame is synced before the next is written, so only the last can be torn. A bad frame ends its segment, and
+the next segment's header proves that nothing valid is missing; anything else is rejected as corruption. journal.py
+defines the frames' content, and wal_reading.py parses and validates a segment.
 
-The room that a segment has set aside is filled with zeros a little ahead of small frames, where somebody does that
-beside them (thread.py). To write where nothing was ever written changes what the file system knows of the file, so
-each sync writes that down as well and takes twice as long.
+With the native disk thread (thread.py), a segment's preallocated space is zero-filled a little ahead of small frames.
+Writing to a never-written extent changes file system metadata, which each sync must also write, doubling its time.
 
-Blocking; to be called from one thread at a time.
+Blocking; call it from one thread at a time.
 """
 
 from collections.abc import Generator, Iterator
@@ -48,7 +47,7 @@ FILL_BYTES: Final = 256 * 1024
 """How much is filled with zeros at once: 0.5 ms of the disk's time."""
 
 FILL_FOR_BYTES: Final = 48 * 1024
-"""Behind larger frames nothing is filled: all is written twice then, which costs more than what each sync spares."""
+"""No zero-fill follows larger frames: writing everything twice would cost more than it saves on each sync."""
 
 
 @dataclass
@@ -99,20 +98,20 @@ class Wal:
         self._offset = 0
         self._capacity = 0
         self._filled = 0
-        """Up to where the segment in use was filled with zeros, or will be behind the last frame."""
+        """The offset up to which the current segment is zero-filled, or will be after the last frame."""
         self._header = b""
         self._keys: FileSealer | None = None
 
     def recover(self) -> Iterator[tuple[int, bytes]]:
-        """Yield (segment, content) of every frame, in order; cuts a torn tail off.
+        """Yield (segment, content) for every frame, in order, and truncate a torn tail.
 
-        What was read is durable when the iterator ends: a frame that a killed process had written and not synced
-        may be there now and gone after the next power cut, so it is synced before anybody relies on it. And it is
-        written again before: where the disk refused it, the system takes it for written all the same, and has nothing
-        to sync. That can only be the last frame, because nothing is appended behind one that failed.
+        Everything read is durable when the iterator ends. A frame that a killed process wrote without syncing could
+        vanish at the next power failure, so it is synced before use. It is also rewritten first: after a failed
+        write-back, the kernel marks the pages clean and a sync would do nothing. This can only affect the last frame,
+        because nothing is appended after a failure.
 
         Raises:
-            JournalDamaged: something is missing or altered that no crash explains.
+            JournalDamaged: data is missing or altered in a way that no crash explains.
         """
         self._disk.make_directory(self._directory)
         self._segments = self._find_segments()
@@ -184,7 +183,7 @@ class Wal:
         return last, end
 
     def set_mark(self, number: int, mark: int) -> None:
-        """Say which log index a recovered segment reaches to."""
+        """Record the highest log index in a recovered segment."""
         for segment in self._segments:
             if segment.number == number:
                 segment.mark = max(segment.mark, mark)
@@ -195,7 +194,7 @@ class Wal:
 
     @property
     def used_bytes(self) -> int:
-        """What the frames on the disk take; the segment in use has room set aside beyond it. From any thread."""
+        """Bytes used by frames on disk, excluding preallocated space. Safe to call from any thread."""
         return sum(segment.size for segment in tuple(self._segments)) + (self._offset if self._descriptor else 0)
 
     def append(self, content: bytes, mark: int) -> None:
@@ -211,16 +210,16 @@ class Wal:
         self._disk.sync(frame.descriptor)
 
     def prepare(self, content: bytes, mark: int) -> SealedFrame | None:
-        """Return the next frame for the caller to write and sync, as `append` would: then it counts as written here.
+        """Return the next frame for the caller to write and sync. It counts as appended from then on.
 
-        None when it takes more than that (a new segment, or a disk of another kind): call `append`. Does not block.
+        Returns None if a new segment is needed or the disk has no real descriptors; call `append` then. Does not block.
         """
         if not self._disk.has_system_descriptors or not self._has_room_for(content):
             return None
         return self._seal(content, mark, *self._room_to_fill(self._offset + _frame_bytes(content)))
 
     def _room_to_fill(self, end: int) -> tuple[int, int]:
-        """Return from where to where zeros are to be written behind the frame that ends at `end`."""
+        """Return the range to zero-fill after the frame that ends at `end`."""
         start = max(self._filled, -(-end // _BLOCK_BYTES) * _BLOCK_BYTES)
         is_far = start - end >= FILL_BYTES // 2
         if is_far or end - self._offset > FILL_FOR_BYTES or start >= self._capacity:
@@ -253,11 +252,11 @@ class Wal:
 
     @property
     def salts(self) -> list[bytes]:
-        """Of all segments there are: which data keys are needed to read them."""
+        """The salts of all segments, which identify the data keys needed to read them."""
         return [segment.salt for segment in self._segments]
 
     def end_segment(self) -> None:
-        """Have the next frame begin a new segment, with a key of its own."""
+        """Make the next frame start a new segment, with a new key."""
         self.close()
 
     def close(self) -> None:

@@ -1,9 +1,8 @@
-"""Read one segment of the write-ahead log and judge what does not open: torn by a crash, or damaged (pure).
+"""Parse one WAL segment, and classify an invalid frame as a torn write or as corruption (pure).
 
-The format is wal.py's. A frame that does not open is the torn end of what was written when no valid frame with a
-later number lies behind it and when it looks torn: a disk writes whole sectors, and those it did not write are still
-the zeros that were reserved. Otherwise the disk has lost what it had promised to keep, and no part of the log may be
-believed. Bytes come from the disk and are never trusted: whatever they are, the answer is one of the two.
+wal.py defines the format. An invalid frame is a torn tail if no valid frame with a later sequence number follows it and
+it looks torn: disks write whole sectors, and unwritten ones still hold the preallocated zeros. Otherwise the disk has
+lost synced data, and no part of the log can be trusted. Input is untrusted: any bytes yield one of these two results.
 """
 
 import struct
@@ -33,7 +32,7 @@ _TORN_ZEROS: Final = bytes(8)
 
 
 class JournalDamaged(Internal):
-    """What is on disk is not what was written, in a place where no crash can have torn it."""
+    """The journal is corrupt in a way that a torn write cannot explain."""
 
     remedy = f"Do not repair it by hand. {STATE_ANEW}"
 
@@ -51,10 +50,10 @@ def pack_header(number: int, header: SegmentHeader) -> bytes:
 
 
 def read_header(data: bytes, path: Path, number: int) -> SegmentHeader | None:
-    """Return the header of segment `number`, None when it was never wholly written (then nothing follows it).
+    """Return the header of segment `number`, or None if it was never completely written (so nothing follows it).
 
     Raises:
-        JournalDamaged: it was, and is not any more; or it is one of another format or segment.
+        JournalDamaged: the header is corrupt, or belongs to another format or segment.
     """
     fields, check = data[: _HEADER_FIELDS.size], data[_HEADER_FIELDS.size : HEADER_BYTES]
     if len(data) < HEADER_BYTES or zlib.crc32(fields) != int.from_bytes(check, "big"):
@@ -97,10 +96,10 @@ def open_frame(
 
 
 def refuse_damage(data: bytes, offset: int, sequence: int, keys: FileSealer, path: Path) -> None:
-    """Raise JournalDamaged when no crash explains the broken frame `sequence` at `offset`.
+    """Raise JournalDamaged unless a crash explains the invalid frame `sequence` at `offset`.
 
-    Where the broken frame ends cannot be believed, so every place is tried where a later number may stand. Numbers
-    are found by their upper bytes, which those of one segment share, or nearly so.
+    The invalid frame's length cannot be trusted, so every offset that might hold a later sequence number is tried.
+    Candidates are found by their upper bytes, which nearly all sequence numbers in a segment share.
     """
     rest = data[offset:].rstrip(b"\0")
     for upper in {(sequence + 1) // _BLOCK, sequence // _BLOCK + 1}:

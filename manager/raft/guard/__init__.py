@@ -1,1 +1,1 @@
-"""PySyncObj, and what stands between it and everybody else so that it follows the Raft paper."""
+"""PySyncObj, and the guard layer around it that makes it conform to the Raft paper."""

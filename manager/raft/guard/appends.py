@@ -1,8 +1,8 @@
-"""What a follower does with an append: the paper's rule, which the core does not follow by itself (pure).
+"""A follower's AppendEntries consistency check, as in the Raft paper; the core lacks it (pure).
 
-The core cuts its log behind the append's previous entry even when what follows there is the same, so a late or
-repeated append would remove acknowledged entries. Here an append is reduced to what is new: entries that are in
-the log already are passed over, and the log is cut only where an entry's term differs.
+The core truncates its log after the append's previous entry even if the following entries match, so a late or duplicate
+append would remove acknowledged entries. This module reduces an append to its new entries: those already in the log are
+skipped, and the log is truncated only where an entry's term differs.
 """
 
 from typing import Protocol
@@ -32,8 +32,9 @@ class LogDiverged(Internal):
 
 
 class Suffix(Struct, frozen=True):
-    """Deliver `entries` behind (`prev_index`, `prev_term`), which is in the log; only then does anything of the log
-    go, and only because it conflicts. Afterwards the log equals the leader's up to `covered`; no more is known."""
+    """Deliver `entries` after (`prev_index`, `prev_term`), which is in the log. Only conflicting entries are truncated.
+    Afterwards the log is known to match the leader's up to `covered`, and no further.
+    """
 
     prev_index: int
     prev_term: int
@@ -42,7 +43,7 @@ class Suffix(Struct, frozen=True):
 
 
 class Rewind(Struct, frozen=True):
-    """The append does not fit: the leader must go on from `next_index`."""
+    """The consistency check failed: the leader must retry from `next_index`."""
 
     next_index: int
 
@@ -58,16 +59,16 @@ def check_append(message: Append) -> None:
 
 
 def fit(message: Append, log: Log, *, committed: int, rules: Rules = ALL_RULES) -> Suffix | Rewind:
-    """Decide how `message` fits the log, whose entries up to `committed` will never change.
+    """Match `message` against the log, whose entries up to `committed` will never change.
 
     Raises:
-        LogDiverged: the leader holds another entry where this member has a committed one.
+        LogDiverged: the leader's entry conflicts with one that is committed here.
     """
     prev_index, prev_term, entries = message.prev_index, message.prev_term, message.entries
     covered = entries[-1][1] if entries else prev_index
 
     if prev_index < log.first_index:
-        # What lies before our log is in our snapshot, hence committed, hence the same.
+        # Entries before the start of the log are in the snapshot, so they are committed and identical.
         skipped = log.first_index - prev_index
         entries = entries[skipped:]
         prev_index = log.first_index
@@ -81,7 +82,7 @@ def fit(message: Append, log: Log, *, committed: int, rules: Rules = ALL_RULES) 
                 f"entry {prev_index} is committed here with term {log.term_at(prev_index)}, "
                 f"the leader of term {message.term} has it with term {prev_term}"
             )
-        # The first entry that may differ is the one behind the committed ones: one step back, not many.
+        # The first entry that can differ follows the committed ones, so rewind there in a single step.
         return Rewind(committed + 1 if rules.rewind_to_committed else prev_index)
 
     if not rules.keep_matching_tail:
@@ -103,5 +104,5 @@ def fit(message: Append, log: Log, *, committed: int, rules: Rules = ALL_RULES) 
     if fresh:
         before = entries[known - 1] if known else (b"", prev_index, prev_term)
         return Suffix(before[1], before[2], fresh, covered)
-    # All of it is here. The core would cut whatever follows, so it is shown the end of the log instead.
+    # Nothing is new. The core would truncate whatever follows, so pass it the end of the log instead.
     return Suffix(log.last_index, log.term_at(log.last_index) or 0, (), covered)

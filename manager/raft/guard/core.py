@@ -1,13 +1,13 @@
-"""The one door to PySyncObj: its version is pinned, and the five names it must not use are replaced.
+"""The adapter for PySyncObj: pins its version and patches five of its module-level names.
 
-`SyncObj` decides elections, replication and commitment; guard.py stands between it and everybody else. What this
-module changes in the package, once, at import:
+`SyncObj` decides elections, replication and commitment; guard.py mediates all of its messages. This module patches the
+package once, at import:
 
-    createJournal          hands our Journal through (the object is passed as `conf.journalFile`)
-    pickle                 our own encoding of commands: nothing is pickled or unpickled
-    createPoller           it has no sockets of its own; polling them costs a system call per tick
-    PIPE_NOTIFIER_ENABLED  it is woken by us; the notifier's pipe would never be closed
-    monotonicTime          the clock that everybody else here uses; its own costs ten times as much
+    createJournal          returns our Journal (the object is passed as `conf.journalFile`)
+    pickle                 our command encoding: nothing is pickled or unpickled
+    createPoller           the core has no sockets, and polling would cost a system call per tick
+    PIPE_NOTIFIER_ENABLED  the engine wakes the core; the notifier's pipe would never be closed
+    monotonicTime          the clock used by the rest of the package; the core's costs ten times as much
 
 Private parts relied on: `_applyCommand`, `_checkCommandsToApply`, `_getLeader`, `__sendAppendEntries`,
 `__doApplyCommand`, `__lastResponseTime`, `__readonlyNodes`; pinned by a test.
@@ -58,7 +58,7 @@ assert VERSION == PINNED, f"the consensus core is proven with PySyncObj {PINNED}
 FOLLOWER, CANDIDATE, LEADER = 0, 1, 2
 NEVER = 10**9
 APPEND_BATCH_BYTES = 4 * 1024 * 1024
-"""Larger than any entry, so that the core never cuts entries in pieces (it does so wrongly)."""
+"""Larger than any entry, so that the core never splits an entry (it does so incorrectly)."""
 
 Apply = Callable[[int, bytes], object]
 """Apply a regular command committed at an index; what it returns goes to the proposer's callback."""
@@ -80,23 +80,24 @@ class RaftNode(str, Node):  # type: ignore[misc]
 
     def __init__(self, member: Member) -> None:
         Node.__init__(self, member.raft_id, member=member)
-        self.__dict__["id"] = member.raft_id  # `Node` lets nobody set it
+        self.__dict__["id"] = member.raft_id  # `Node` forbids setting it
 
     def __bool__(self) -> bool:
         return True
 
 
 NOBODY = RaftNode(Member("", "", "", ""))
-"""Stands for the unknown others of a member that does not know its group yet: never connected, so that the
-core, which lets a member without others elect itself, waits."""
+"""A placeholder peer for a member that does not know its group yet. It is never connected, which keeps the core from
+electing itself as it would with no peers.
+"""
 
 
 class changing_membership:
-    """Within this, the core puts the membership changes it reads into force.
+    """Within this context, the core applies the membership changes that it reads.
 
-    That is when they enter the log, or are cut off it again. Later, when they are applied, they are passed over:
-    after a restart the core would otherwise return for a moment to members that have been removed since.
-    Nothing is awaited within it.
+    Changes take effect when they are appended to the log or truncated from it. They are ignored later, when the entries
+    are applied; otherwise, after a restart, the core would briefly restore members that have since been removed. Never
+    await within it.
     """
 
     is_on = False
@@ -158,7 +159,7 @@ class Core(SyncObj):  # type: ignore[misc]
         self._apply = apply
         self.state = FOLLOWER
         self.is_leader = False
-        """Kept here as it changes: everybody looks, at every step."""
+        """Cached on each state change, because it is read at every step."""
         self._state_changed = configuration.onStateChanged
         configuration.onStateChanged = self._note_state
         self._may_have_commands = True
@@ -174,7 +175,7 @@ class Core(SyncObj):  # type: ignore[misc]
     def _SyncObj__doApplyCommand(self, command: bytes) -> object:
         """Called by the core for each committed entry, which counts as applied afterwards.
 
-        A regular one is ours alone. The core would look for the method that it calls, and copy it on the way.
+        Regular commands bypass the core, which would look up a replicated method and copy the command.
         """
         if command[0] == REGULAR:
             return self._apply(self.raftLastApplied + 1, command)
@@ -206,26 +207,27 @@ class Core(SyncObj):  # type: ignore[misc]
             super()._checkCommandsToApply()
         if self._log.last_index > last_index:
             self.send_appends()
-        # It looks at the time between two commands, and leaves some for the next tick when they take too long.
+        # The core checks the time between commands, and defers the rest to the next tick if they take too long.
         self._may_have_commands = syncobj.monotonicTime() - began >= self._period_seconds
 
     def send_appends(self) -> None:
-        """Send every follower what it lacks, or where nothing does, how far is committed; only a leader may.
+        """Send each follower its missing entries, or just the commit index. Leader only.
 
-        By itself the core does so with each heartbeat only: once for each command and once more after each commit is
-        what it would do otherwise, and each time costs as much as all else it does for an entry.
+        As configured, the core does this only on each heartbeat. Its alternative is once per command and once more
+        after each commit, and each time costs as much as all its other work for an entry.
         """
         self._SyncObj__sendAppendEntries()
 
     def stood_still(self, seconds: float) -> None:
-        """Give the followers so much more time to answer: a leader without a majority's answers steps down."""
+        """Extend the followers' response deadlines by a local stall, so that the leader does not step down over it."""
         answered_at, now = self._SyncObj__lastResponseTime, syncobj.monotonicTime()
         for node, moment in answered_at.items():
             answered_at[node] = min(moment + seconds, now)
 
     def counts_from_now(self, learner: RaftNode) -> None:
-        """A learner has become a member. The core calls learners read-only nodes: it sends them the log, and counts
-        them nowhere."""
+        """Promote a learner to voter. The core calls learners read-only nodes: it replicates to them, but never counts
+        them.
+        """
         self._SyncObj__readonlyNodes.discard(learner)
 
     @property
@@ -246,9 +248,9 @@ def core_configuration(
 ) -> SyncObjConf:
     """Return the core's configuration.
 
-    `marker` is a file that exists while there is a snapshot; the core moves it about in the belief that it is
-    one. Elections are decided by the guard, which is why the core's own time limits lie below the guard's: when
-    the guard lets it stand, its own has passed.
+    `marker` is a file that exists while there is a snapshot; the core treats it as the snapshot itself. The guard
+    decides when to campaign, so the core's election timeouts are shorter than the guard's and have already expired by
+    then.
     """
     low, _ = settings.election_seconds
     floor = settings.heartbeat_seconds * 3

@@ -1,7 +1,7 @@
-"""Elections: asking before standing, voting, being told to take over (when and whose votes count: elections.py).
+"""Election message handling: pre-vote, votes and TimeoutNow. Timers and vote counting are in elections.py.
 
-The core alone stands whenever its time is up and votes for whoever has the longer log. Here it may stand only after a
-majority has promised its votes, and does not hear of candidates while a leader works.
+Unguarded, the core campaigns whenever its timeout expires, and votes for any candidate with a longer log. Here it may
+campaign only after winning a pre-vote, and does not see vote requests while there is a working leader.
 """
 
 from typing import Any
@@ -44,10 +44,10 @@ class Electing:
     def knows_leader(self, now: float) -> bool:
         return self._elections.knows_leader(now)
 
-    # -- standing
+    # -- campaigning
 
     def canvass_if_due(self) -> None:
-        """Rule `pre_vote`: ask the others before disturbing them, once this member heard nobody for long enough."""
+        """Rule `pre_vote`: start a pre-vote once the election timeout has expired."""
         exchange = self._exchange
         if not exchange.nodes or not self._elections.is_due(exchange.now) or not exchange.host.is_voter():
             return
@@ -68,9 +68,9 @@ class Electing:
             self._stand()
 
     def _stand(self) -> None:
-        """Let the core stand: its own time is up, it only waits for a connection.
+        """Let the core campaign. Its timeout has normally expired, and it only waits for a connected peer.
 
-        It is not when the leader has vanished: then the core is told to take over, which makes it stand at once.
+        If the leader's stream has just ended, that timeout is still running, so the core is sent `timeout_now`.
         """
         leader = self._exchange.core.believed_leader
         if leader is not None and self._elections.doubts_leader:
@@ -79,7 +79,7 @@ class Electing:
         self._exchange.show_linked()
 
     def on_timeout_now(self, node: RaftNode, message: TimeoutNow) -> None:
-        """The leader hands over to this member; only the leader can."""
+        """Accept a leadership transfer, but only from the current leader."""
         leader = self._exchange.core.believed_leader
         if leader is None or leader != node or not self._exchange.host.is_voter():
             return
@@ -89,7 +89,7 @@ class Electing:
         self._stand()
 
     def send_request(self, node: RaftNode, message: dict[str, Any]) -> None:
-        """The core stands and asks `node`. A candidacy is a vote for oneself: it waits for the disk."""
+        """Send the core's vote request to `node`. A candidate votes for itself, so the request waits for the disk."""
         self._exchange.hide_all()
         term = message["term"]
         self._elections.stand(term)
@@ -118,7 +118,7 @@ class Electing:
         exchange.post(node.id, PreVote(request.term, is_granted))
 
     def on_vote_request(self, node: RaftNode, request: VoteRequest) -> None:
-        """Rule `sticky_leader`: while a leader works, only its own wish to hand over is a reason to vote."""
+        """Rule `sticky_leader`: while there is a working leader, vote only in a leadership transfer."""
         if self._is_led() and not request.is_transfer:
             return
         candidacy = {

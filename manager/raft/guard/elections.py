@@ -1,11 +1,12 @@
-"""When this member may stand for election, and whose votes count (pure, given the time and random draws).
+"""Election timers and vote counting: when this member may campaign, and whose votes count (pure).
 
-Whoever hears no leader for long enough stands; much sooner when the stream to the leader has ended, as it does at once
-when a leader's process dies and its machine lives. A leader that lives is heard again before that time is up.
+A member campaigns when its election timeout expires. It does so much sooner once the stream to the leader has ended,
+which happens immediately when the leader's process dies on a running machine. A live leader is heard again before that
+shorter timeout expires.
 
-Three rules the core does not have. Pre-vote: nobody stands before a majority has said that it would vote for it,
-so a member that was cut off does not depose the leader when it returns. Stickiness: whoever heard a leader within
-the shorter election timeout does not take part in deposing it. A vote counts once, however often it arrives.
+This adds three rules that the core lacks. Pre-vote: a member campaigns only after a majority has agreed to vote for it,
+so a partitioned member does not depose the leader when it returns. Leader stickiness: a member that heard a leader
+within the minimum election timeout does not help to depose it. Each vote counts once, however often it arrives.
 """
 
 from collections.abc import Callable
@@ -16,7 +17,7 @@ from pyswarm.manager.raft.records.rules import ALL_RULES, Rules
 Uniform = Callable[[float, float], float]
 
 DOUBT_HEARTBEATS: Final = (1.5, 3.0)
-"""How long who lost the stream to its leader waits for a sign of life: a random time between the two, in heartbeats."""
+"""The range, in heartbeats, of the random timeout that applies after the stream to the leader has ended."""
 
 
 class Elections:
@@ -39,21 +40,21 @@ class Elections:
         self.doubts_leader = False
         """The stream to the leader has ended, and nothing was heard of it since."""
         self.should_yield = False
-        """Stand later than all others, but do stand: this member may be the only one with a complete log."""
+        """Campaign later than all others, but still campaign: this member may be the only one with a complete log."""
         self._patience = 0.0
         self._deadline = 0.0
         self._canvass_term = 0
         self._asked_term, self._asked_at = 0, 0.0
-        """What this member asked for last, also when enough have promised and it is about to stand."""
+        """The term and time of the last pre-vote request; retained after it succeeds."""
         self._supporters: set[str] = set()
         self._count_term = 0
         self._voters: set[str] = set()
         self.transfer_term = 0
-        """The term in which this member stands because the leader told it to."""
+        """The term in which this member campaigns because of a leadership transfer."""
         self.put_off(now)
 
     def put_off(self, now: float) -> None:
-        """Wait anew, for a random time, before standing."""
+        """Restart the election timer with a new random timeout."""
         self._patience = self._uniform(self._low, self._high)
         self._deadline = now + self._patience
 
@@ -61,16 +62,16 @@ class Elections:
         self._leader_heard_at = now
         self.doubts_leader = False
         self._canvass_term = 0
-        # The same time as before: it was drawn for this leadership, and drawing costs more than all else here.
+        # Reuse the timeout drawn for this leadership: drawing a random number costs more than all the rest here.
         self._deadline = now + self._patience
 
     def stood_still(self, seconds: float, now: float) -> None:
-        """This member could hear nobody for so long: that was no silence of its leader."""
+        """Do not count a local stall against the leader."""
         self._leader_heard_at = min(self._leader_heard_at + seconds, now)
         self._deadline = min(self._deadline + seconds, now + self._patience)
 
     def leader_lost(self) -> None:
-        """The leader said itself that it hands over."""
+        """The leader has announced a leadership transfer."""
         self._leader_heard_at = float("-inf")
 
     def leader_vanished(self, now: float) -> None:
@@ -79,7 +80,7 @@ class Elections:
         self.hasten(now)
 
     def hasten(self, now: float) -> None:
-        """Wait no longer than for a few more heartbeats before standing."""
+        """Shorten the election timer to at most a few heartbeats."""
         low, high = DOUBT_HEARTBEATS
         doubt = self._uniform(low * self._heartbeat_seconds, high * self._heartbeat_seconds)
         self._deadline = min(self._deadline, now + doubt)
@@ -88,7 +89,7 @@ class Elections:
         return now >= self._deadline + (2 * self._high if self.should_yield else 0.0)
 
     def is_sticky(self, now: float) -> bool:
-        """Whether a leader was heard so lately that nobody should be helped to depose it."""
+        """Whether a leader was heard so recently that this member must not help to depose it."""
         return self._rules.sticky_leader and not self.doubts_leader and now - self._leader_heard_at < self._low
 
     def knows_leader(self, now: float) -> bool:
@@ -96,26 +97,26 @@ class Elections:
         return now - self._leader_heard_at < self._high * 2
 
     def canvass(self, term: int, now: float) -> None:
-        """Begin to ask who would vote for this member in `term`."""
+        """Start a pre-vote for `term`."""
         self._canvass_term = term
         self._asked_term, self._asked_at = term, now
         self._supporters = {self._own_id}
         self.put_off(now)
 
     def goes_before(self, other: str, term: int, now: float) -> bool:
-        """Whether this member and `other` ask for the same votes just now, and this one shall have them.
+        """Whether this member and `other` are pre-voting for the same term right now, and this one wins the tie.
 
-        If both stood, each would vote for itself, and the group wait for another election timeout. That holds for one
-        heartbeat: what has not come about by then may never.
+        If both campaigned, the vote would split and the group would wait another election timeout. The tie-break lasts
+        one heartbeat, because a campaign that has not started by then may never start.
         """
         return term == self._asked_term and now < self._asked_at + self._heartbeat_seconds and self._own_id < other
 
     def promised(self, now: float) -> None:
-        """This member would vote for another one, who stands now: it does not ask for itself at the same time."""
+        """After granting a pre-vote, delay this member's campaign so that the two do not collide."""
         self._deadline = max(self._deadline, now + self._heartbeat_seconds)
 
     def supported(self, voter: str, term: int, *, needed: int) -> bool:
-        """Take note of a promise to vote; return whether there are now enough, once per canvass."""
+        """Record a granted pre-vote. Return True, once per pre-vote, when a majority is reached."""
         if term != self._canvass_term:
             return False
         self._supporters.add(voter)

@@ -1,7 +1,7 @@
-"""What the parts of the guard share: the core they speak to, the peers they speak with, the time they were told.
+"""State shared by the parts of the guard: the core, the peers and the current time.
 
-Holds no rule of its own but one: the core believes a peer "connected" exactly while it may send to it (`show`,
-`hide`). Used by following.py, snapshot_traffic.py, electing.py, leading.py and terms.py; made by guard.py.
+It enforces one rule: the core considers a peer connected exactly while it may send to that peer (`show`, `hide`).
+Created by guard.py; used by follower.py, snapshot_traffic.py, election_handler.py, leader.py and terms.py.
 """
 
 from collections.abc import Callable, Iterable
@@ -22,7 +22,7 @@ class Network(Protocol):
     """What the guard needs of the network; the simulator has one in memory."""
 
     def send(self, raft_id: str, message: Message) -> None:
-        """Send, or drop when there is no link; order is kept on a link, nothing else is promised."""
+        """Send a message, or drop it if there is no link. The only guarantee is ordering within a link."""
 
     def add_peer(self, member: Member) -> None: ...
 
@@ -30,26 +30,26 @@ class Network(Protocol):
 
 
 class Host(Protocol):
-    """What the guard asks of the engine."""
+    """What the guard needs from the engine."""
 
     def is_voter(self) -> bool:
         """Whether this member is in its own group, as its log has it."""
 
     def was_removed(self, raft_id: str) -> bool:
-        """Whether that member was removed for good: it may not know yet, and is not listened to."""
+        """Whether that member was permanently removed. It may not know yet; its messages are ignored."""
 
     def install(self, header: SnapshotHeader, writer: SnapshotWriter) -> None:
         """Sync and restore a received snapshot, off the loop, then call `Guard.installed`."""
 
     def beside(self, work: Callable[[], None]) -> None:
-        """Do `work`, which waits for the disk, off the loop and behind what was given before, then tick the guard."""
+        """Run blocking `work` off the loop, after earlier work, then tick the guard."""
 
     def replace_snapshot(self, why: Exception) -> None:
-        """The newest snapshot cannot be read any more: write another one of the state, which is whole."""
+        """The newest snapshot is unreadable: write a new one from the intact in-memory state."""
 
 
 class Exchange:
-    """One member's exchange with its core and its peers."""
+    """One member's connection to its core and its peers."""
 
     def __init__(
         self,
@@ -69,7 +69,7 @@ class Exchange:
         self.nodes = {node.id: node for node in nodes if node != NOBODY}
         """The other members, by raft id."""
         self.learners: dict[str, RaftNode] = {}
-        """Whom this leader brings up to date before they are members: followers that count nowhere."""
+        """Future members that this leader is catching up. They count towards no majority."""
         self.journal = journal
         self.network = network
         self.host = host
@@ -78,20 +78,20 @@ class Exchange:
         self.gate = DurabilityGate(network.send, rules=settings.rules)
         self.now = now
         self.disk_heard_at = now
-        """When the own disk last took something, or had nothing to take."""
+        """When the local disk last completed a write, or had nothing to write."""
         self.core: Core = None  # type: ignore[assignment]
         self.linked: set[str] = set()
-        """Whom there is a stream to."""
+        """Peers with an open stream."""
         self.shown: set[str] = set()
-        """Whom the core may send to."""
+        """Peers that the core may send to."""
         self.progress: dict[str, FollowerProgress] = {}
         """The followers of this leader, learners among them; empty unless it leads."""
         self.heard_at: dict[str, float] = {}
-        """When each other member last said anything, whoever leads."""
+        """When each other member last sent a message, regardless of who leads."""
         self.may_stand = False
-        """Whether this follower may stand for election: only then is it shown its peers."""
+        """Whether this follower may campaign. Only then does the core see its peers as connected."""
         self.deliver = deliver
-        """Hand the core a message in its own form."""
+        """Pass a message to the core, in the core's format."""
         self._connected = connected
         self._disconnected = disconnected
 
@@ -135,18 +135,18 @@ class Exchange:
             )
         return tuple(reports)
 
-    # -- what leaves
+    # -- outgoing messages
 
     def post(self, raft_id: str, message: Message) -> None:
-        """Send what promises nothing."""
+        """Send a message that does not depend on durable state."""
         self.gate.post(raft_id, message)
 
     def promise(self, raft_id: str, message: Message) -> None:
-        """Send what depends on everything that was written to the journal so far."""
+        """Send a message once everything staged in the journal so far is durable."""
         self.gate.post(raft_id, message, needs=self.journal.position)
 
     def post_term(self, raft_id: str, message: Message) -> None:
-        """Send what shows this member's term and depends on nothing else."""
+        """Send a message once this member's current term is durable."""
         self.gate.post(raft_id, message, needs=self.journal.term_position)
 
     # -- the core's view of its peers

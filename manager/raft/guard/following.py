@@ -1,8 +1,8 @@
-"""What a member does with what a leader sends: appends and heartbeats (snapshot pieces: snapshot_traffic.py).
+"""Follower message handling: appends and heartbeats. Snapshot chunks go to snapshot_traffic.py.
 
-The core's own handling of appends breaks the paper in two ways (S1, S2), so it is shown only appends that fit its log
-already, and the answer is ours: it says how far this log is known to equal the leader's, no more. appends.py
-decides; this module delivers and answers.
+The core's handling of appends violates the paper in two ways (S1, S2). It therefore receives only appends that already
+match its log, and the reply is built here: it reports how far this log is known to match the leader's, and no further.
+appends.py decides; this module delivers and replies.
 """
 
 from typing import Any
@@ -24,10 +24,10 @@ class Following:
         self._intake = intake
 
     def hear(self, node: RaftNode, message: Append | Heartbeat | SnapshotPiece) -> None:
-        """Follow `node`, which leads in a term not older than ours.
+        """Handle a message from `node`, the leader of a term that is not older than this member's.
 
         Raises:
-            BadMessage: no leader sends this.
+            BadMessage: no leader would send this.
             LogDiverged, JournalDamaged, Internal: this member must stop.
         """
         exchange = self._exchange
@@ -40,7 +40,7 @@ class Following:
             )
         if message.term == exchange.term and exchange.core.is_leader:
             if node.id not in exchange.nodes:
-                # Nobody that this group elected: no reason for its leader to stop.
+                # This group did not elect the sender, so its leader need not stop.
                 raise BadMessage(f"{node.id} is no member here and claims to lead in term {exchange.term}")
             raise Internal(f"two leaders in term {exchange.term}: this member and {node.id}")
         self._electing.leader_heard()
@@ -54,7 +54,7 @@ class Following:
             self._intake.take(node, message)
 
     def _sign_of_life(self, term: int) -> dict[str, Any]:
-        """Without entries the core only learns that there is a leader, and who. The commit index is our own."""
+        """Return an append that shows the core only who leads. It carries the local commit index."""
         committed = self._exchange.core.raftCommitIndex
         return {"type": "append_entries", "term": term, "commit_index": committed, "entries": []}
 
@@ -75,8 +75,9 @@ class Following:
         exchange.promise(node.id, AppendReply(exchange.term, message.sequence, step.covered + 1, is_success=True))
 
     def _fitted(self, message: Append, step: Suffix) -> dict[str, Any]:
-        """Rule `bound_commit` (S1): what the leader committed beyond what it just showed us may be another entry
-        than ours there."""
+        """Rule `bound_commit` (S1): cap the commit index at the verified prefix, beyond which the local entries may
+        differ from the leader's.
+        """
         commit = min(message.commit, step.covered) if self._exchange.rules.bound_commit else message.commit
         return {
             "type": "append_entries",

@@ -1,8 +1,8 @@
-"""Hold messages back until what they promise is on the disk.
+"""Hold back messages until the state that they depend on is durable.
 
-A vote, an acknowledgement and a candidacy are promises: if this member forgot them, an acknowledged write could be
-lost. Each is posted with the journal position it depends on. The leader's appends promise nothing about the
-leader's own disk and pass at once, so that its disk and the followers' work at the same time.
+Votes, acknowledgements and vote requests must survive a crash, or an acknowledged write could be lost. Each is posted
+with the journal position that it depends on. The leader's appends do not depend on its disk and are sent at once, so
+that the leader and followers write in parallel.
 """
 
 from collections import deque
@@ -12,7 +12,7 @@ from pyswarm.manager.raft.records.codec import Message
 from pyswarm.manager.raft.records.rules import ALL_RULES, Rules
 
 HELD_MAX = 8192
-"""Messages held back at most; the oldest is dropped then, as a network may."""
+"""The most messages held back. Beyond that the oldest is dropped, as a network might do."""
 
 Send = Callable[[str, Message], None]
 

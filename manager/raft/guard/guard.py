@@ -1,16 +1,16 @@
-"""Stand between the core and the network, and make the core follow the paper.
+"""The guard: a PySyncObj Transport between the core and the network that makes the core conform to the Raft paper.
 
-PySyncObj decides; this Transport sees every message in and out and repairs, by what it passes on and what it
-answers itself, the rules the core lacks (rules.py names them). Nothing here reads a clock, a disk or a socket: the
-engine hands in messages, the time and the news that the journal is durable. Who does what:
+It sees every incoming and outgoing message, and adds the rules that the core lacks (listed in rules.py) by filtering
+messages and replying to some itself. Nothing here reads a clock, a disk or a socket: the engine passes in messages, the
+time and durability notifications. The parts:
 
-    terms.py               whose messages count, what follows from an older or newer term
-    following.py           appends and heartbeats of a leader (appends.py decides what of an append is new)
-    snapshot_traffic.py    snapshots, both ways (install.py: pieces and streams)
-    electing.py            pre-vote, votes, taking over (elections.py: when, and which votes count)
-    leading.py             followers and their answers (progress.py: what is known of one)
-    gate.py                what promises something waits for the disk
-    exchange.py            what these share; whom the core may send to
+    terms.py               which senders are accepted; handling of older and newer terms
+    follower.py            a leader's appends and heartbeats (appends.py: the consistency check)
+    snapshot_traffic.py    sending and receiving snapshots (install.py: chunks and streams)
+    election_handler.py    pre-vote, votes, leadership transfer (elections.py: timers and vote counting)
+    leader.py              replication to followers (progress.py: per-follower progress)
+    gate.py                holds messages until the journal is durable
+    context.py             shared state; which peers the core may send to
 """
 
 from collections.abc import Iterable
@@ -78,11 +78,13 @@ class Guard(Transport):  # type: ignore[misc]
         self._leading = Leading(self._exchange, SnapshotFeed(self._exchange, snapshots, entropy))
 
     def attach(self, core: Core, *, is_virgin: bool = False) -> None:
-        """Begin. `is_virgin`: there is no snapshot yet, this member must be given one before it can take entries."""
+        """Attach the core. With `needs_first_snapshot`, this member must receive a snapshot before it
+        accepts entries.
+        """
         self._exchange.core = core
         self._intake.is_virgin = is_virgin
 
-    # -- what the engine asks
+    # -- queries from the engine
 
     @property
     def term(self) -> int:
@@ -106,16 +108,16 @@ class Guard(Transport):  # type: ignore[misc]
 
     @property
     def has_news(self) -> bool:
-        """Whether `tell_news` is to be called after `progress.COMMIT_NEWS_SECONDS`."""
+        """Whether `send_commit_update` is due after `progress.COMMIT_UPDATE_SECONDS`."""
         return self._leading.has_news
 
     @property
     def may_commit(self) -> bool:
-        """Whether the core was told of something that it may count as committed at its next tick."""
+        """Whether the core has received acknowledgements that may advance the commit index at its next tick."""
         return self._leading.may_commit
 
     def begin_round(self) -> int:
-        """Ask every follower for a sign of life; return the number that `confirmed_round` must reach."""
+        """Start a heartbeat round; return the number that `confirmed_round` must reach."""
         return self._leading.begin_round()
 
     def heard_leader(self, now: float) -> Member | None:
@@ -127,7 +129,7 @@ class Guard(Transport):  # type: ignore[misc]
         return member
 
     def hears_majority(self, seconds: float, now: float) -> bool:
-        """Whether this leader heard so many within the last `seconds` that it is not alone with a minority."""
+        """Whether this leader has heard from a majority within the last `seconds`."""
         return self._leading.hears_majority(seconds, now)
 
     def heard_within(self, seconds: float, now: float) -> frozenset[str]:
@@ -148,10 +150,10 @@ class Guard(Transport):  # type: ignore[misc]
         progress = self._exchange.progress.get(raft_id)
         return progress.match if progress is not None else None
 
-    # -- what the engine says
+    # -- events from the engine
 
     def tick(self, now: float) -> None:
-        """Let time pass: stand for election, keep silent followers awake. To be called before each tick of the core."""
+        """Advance time: campaign if due, or send heartbeats to idle followers. Call it before each tick of the core."""
         self._exchange.now = now
         if self._exchange.journal.durable_position == self._exchange.journal.position:
             self._exchange.disk_heard_at = now
@@ -164,14 +166,14 @@ class Guard(Transport):  # type: ignore[misc]
         self._electing.yield_elections(should_yield)
 
     def stood_still(self, seconds: float, now: float) -> None:
-        """Count the last `seconds`, in which this member did not run, as nobody's silence."""
+        """Exclude the last `seconds`, during which this member was stalled, from all peer timeouts."""
         self._exchange.now = now
         self._electing.stood_still(seconds)
         self._leading.stood_still(seconds)
         self._exchange.core.stood_still(seconds)
 
     def tell_news(self, now: float) -> None:
-        """Tell the followers how far is committed, as far as no entry has told them."""
+        """Send the commit index to followers that have not received it with an entry."""
         self._exchange.now = now
         if self._exchange.core.is_leader:
             self._leading.tell_news()
@@ -189,10 +191,10 @@ class Guard(Transport):  # type: ignore[misc]
         self._intake.installed(header)
 
     def teach(self, member: Member) -> None:
-        """Bring who is to be a member up to date, as any follower: by the log, or by a snapshot first.
+        """Add a future member as a learner, and catch it up like any follower: from the log, or by a snapshot first.
 
-        A learner counts for no majority. It becomes a member when the change that makes it one enters the log, and is
-        forgotten when this member leads no more.
+        A learner counts towards no majority. It becomes a voter when the change that adds it is appended to the log,
+        and is dropped if this member loses leadership.
         """
         exchange = self._exchange
         node = exchange.learners[member.raft_id] = RaftNode(member)
@@ -289,7 +291,7 @@ class Guard(Transport):  # type: ignore[misc]
         self._exchange.nodes.pop(node.id, None)
         self._exchange.heard_at.pop(node.id, None)
         self._leading.drop(node.id)
-        # A leader that the snapshot does not know yet is about to be answered, and soon added by its log.
+        # Keep the link to a leader that is not in the snapshot yet: it awaits a reply, and its log will soon add it.
         if node not in (NOBODY, self._intake.installing_from):
             self._exchange.network.drop_peer(node.id)
 
@@ -310,7 +312,7 @@ class Guard(Transport):  # type: ignore[misc]
         elif kind == "timeout_now":
             self._exchange.post(node.id, TimeoutNow(message["term"]))
         elif kind == "apply_command":
-            # Never forwarded (S13): whoever proposes is told at once that this member does not lead.
+            # Commands are never forwarded (S13): the proposer gets NOT_LEADER at once.
             answer = {"type": "apply_command_response", "request_id": message.get("request_id")}
             self._exchange.deliver(node, {**answer, "error": FAIL_REASON.NOT_LEADER})
         return True

@@ -1,9 +1,9 @@
-"""Bring a snapshot to a follower that is behind the leader's log: numbered pieces of a numbered stream.
+"""InstallSnapshot streams: send a snapshot, as numbered chunks, to a follower that is behind the leader's log.
 
-The sender keeps a few pieces under way and goes on as they are acknowledged; the receiver takes piece n + 1 only
-after piece n of the same stream, so a reconnect can never splice two halves. When their link breaks, the sender asks
-how far the receiver has come, and goes on from there. The receiver writes aside; the follower's engine syncs, restores
-and publishes it before the follower says that it is installed.
+The sender keeps a few chunks in flight and continues as they are acknowledged. The receiver accepts chunk n + 1 only
+after chunk n of the same stream, so a reconnect can never splice two snapshots. If the link breaks, the sender probes
+how far the receiver got and resumes from there. The receiver writes to a temporary file; the follower's engine syncs,
+restores and publishes it before the follower reports it as installed.
 """
 
 import math
@@ -24,24 +24,24 @@ from pyswarm.manager.raft.records.rules import ALL_RULES, Rules
 from pyswarm.proto.errors import Internal
 
 Beside = Callable[[Callable[[], None]], None]
-"""Has something done in a thread, one after the other, and this member take a step when it is done."""
+"""Runs work in a thread, in submission order, and wakes the engine when it is done."""
 
 PIECES_UNDER_WAY = 16
 STALLED_SECONDS = 5.0
-"""A stream without an answer for this long is given up; another one begins."""
+"""A stream with no reply for this long is abandoned, and a new one begins."""
 
 CONFIRM_SECONDS = 1.0
-"""How often a follower that has all pieces is asked whether they are installed."""
+"""How often a follower that has all chunks is probed for whether they are installed."""
 
 
 class FramesAhead:
-    """The frames of the newest snapshot, read beside the event loop before they are sent: the disk may be slow."""
+    """Prefetches the newest snapshot's frames in a thread, because the disk may be slow."""
 
     def __init__(self, store: SnapshotStore, beside: Beside) -> None:
         self._store = store
         self._beside = beside
         self._reader: SnapshotReader | None = None
-        """The thread's alone."""
+        """Used only by the reader thread."""
         self.header: SnapshotHeader | None = None
         """None until the first frame is there."""
         self._frames: deque[bytes] = deque()
@@ -49,7 +49,7 @@ class FramesAhead:
         self._failure: Exception | None = None
 
     def next(self) -> bytes | None:
-        """Return the next frame, None while it is being read. Raises what made that fail."""
+        """Return the next frame, or None while it is being read. Raises the error if reading failed."""
         is_all_read = bool(self._frames) and self._frames[-1].startswith(END)
         if len(self._frames) <= PIECES_UNDER_WAY // 2 and not (self._is_reading or self._failure or is_all_read):
             self._is_reading = True
@@ -70,7 +70,7 @@ class FramesAhead:
             assert self._reader is not None
             while len(self._frames) < PIECES_UNDER_WAY and (frame := self._reader.next_frame()) is not None:
                 self._frames.append(frame)
-        except Exception as failure:  # noqa: BLE001 - it belongs to whoever asks for the next frame
+        except Exception as failure:  # noqa: BLE001 - raised to the caller of `next`
             self._failure = failure
         finally:
             self._is_reading = False
@@ -96,9 +96,9 @@ class SnapshotSender:
         self._under_way: deque[SnapshotPiece] = deque()
         self._is_sent = False
         self.is_cut = False
-        """Its link broke: what was under way may be gone, and the follower has not said yet how far it came."""
+        """The link broke: in-flight chunks may be lost, and the follower has not yet reported how far it got."""
         self._is_asked = False
-        """The follower was asked how far it has come since its link broke, or since it had all pieces."""
+        """The follower was probed since its link broke, or since it received all chunks."""
         self._progressed_at = now
         self._asked_at = now
 
@@ -113,7 +113,7 @@ class SnapshotSender:
         while not self.is_cut and not self._is_sent and self._number - self._received < PIECES_UNDER_WAY:
             data = self._frames.next()
             if data is None:
-                self._progressed_at = now  # the follower is not to blame
+                self._progressed_at = now  # a slow local read is not a stalled follower
                 break
             self._is_sent = data.startswith(END)
             pieces.append(SnapshotPiece(term, self.stream, self._number, self._is_sent, data))
@@ -122,15 +122,16 @@ class SnapshotSender:
         return pieces
 
     def link_lost(self) -> None:
-        """Have the follower asked as soon as there is a link again, however long that takes."""
+        """Probe the follower as soon as there is a link again, however long that takes."""
         self.is_cut, self._is_asked = True, False
         self._asked_at, self._progressed_at = -math.inf, math.inf
 
     def question(self, term: int, now: float) -> SnapshotPiece | None:
-        """Return the first piece again when it is time to ask whether all are installed, or how many have come.
+        """Return the first chunk again when it is time to probe how many have arrived, or whether they are installed.
 
-        The follower says that they are installed once, and that may be lost with its link while this one lives. Who
-        holds what a first piece announces says so again; who is taking or installing it says how far it has come.
+        The follower reports installation only once, and that reply may be lost with its stream while the leader's
+        stream survives. In response to a first chunk, a follower that already has the snapshot repeats the report, and
+        one that is receiving or installing it reports its progress.
         """
         is_due = (self.is_cut or self._is_all_received) and now - self._asked_at >= CONFIRM_SECONDS
         if self.header is None or not is_due:
@@ -140,7 +141,7 @@ class SnapshotSender:
         return SnapshotPiece(term, self.stream, 0, False, encode_header(self.header))
 
     def acknowledged(self, received: int, now: float) -> list[SnapshotPiece]:
-        """Take note of how many have come; return those to send again, as the link broke under them."""
+        """Record how many chunks have arrived; return those to resend because the link broke."""
         if received > self._received:
             self._received = received
             if not self.is_cut:
@@ -148,13 +149,13 @@ class SnapshotSender:
         while self._under_way and self._under_way[0].number < received:
             self._under_way.popleft()
         if not self.is_cut or not self._is_asked:
-            return []  # what was said before the link broke says nothing of what was on it
+            return []  # a reply from before the link broke does not cover chunks that were in flight
         self.is_cut = False
         self._progressed_at = now
         return list(self._under_way)
 
     def is_forgotten(self, received: int) -> bool:
-        """Whether a follower that was asked has begun anew with the question: it was restarted meanwhile."""
+        """Whether the follower started over on receiving the probe, which means that it was restarted."""
         return self._is_asked and received == 1 < self._received
 
     @property
@@ -162,7 +163,7 @@ class SnapshotSender:
         return self._is_sent and self._received == self._number
 
     def heard(self, now: float) -> None:
-        """The follower lives. While it syncs and restores the last piece, that is all it can say."""
+        """Record that the follower is alive, which is all it can report while it syncs and restores the snapshot."""
         if self._is_all_received:
             self._progressed_at = now
 
@@ -174,7 +175,7 @@ class SnapshotSender:
 
 
 class SnapshotReceiver:
-    """Takes one stream at a time; a newer one replaces what has come of the older."""
+    """Receives one stream at a time; a newer stream replaces a partly received one."""
 
     def __init__(self, store: SnapshotStore, *, rules: Rules = ALL_RULES) -> None:
         self._numbered = rules.number_pieces
@@ -185,11 +186,11 @@ class SnapshotReceiver:
         self.received = 0
 
     def begins(self, piece: SnapshotPiece) -> SnapshotHeader | None:
-        """Return the header when `piece` begins another stream. Raises RaftSnapshotDamaged."""
+        """Return the header if `chunk` begins a new stream. Raises RaftSnapshotDamaged."""
         return decode_header(piece.data) if piece.number == 0 and piece.stream != self._stream else None
 
     def start(self, piece: SnapshotPiece, header: SnapshotHeader) -> None:
-        """Begin to write the stream that `piece` opens."""
+        """Start writing the stream that `chunk` opens."""
         self.abort()
         self._writer = self._store.new_writer(header)
         self._stream = piece.stream
@@ -197,10 +198,10 @@ class SnapshotReceiver:
         self.received = 1
 
     def take(self, piece: SnapshotPiece) -> bool:
-        """Write `piece` if it is the next one; return whether the snapshot is complete now.
+        """Write `chunk` if it is the next one; return whether the snapshot is now complete.
 
         Raises:
-            RaftSnapshotDamaged: it cannot come at this place.
+            RaftSnapshotDamaged: the frame is not valid at this position.
         """
         is_next = piece.stream == self._stream and piece.number == self.received
         if self._writer is None or (self._numbered and not is_next):
@@ -213,7 +214,7 @@ class SnapshotReceiver:
         return piece.stream == self._stream
 
     def hand_over(self) -> tuple[SnapshotHeader, SnapshotWriter]:
-        """Give the complete snapshot away, to be synced and published."""
+        """Pass the complete snapshot to the caller, to be synced and published."""
         assert self._writer is not None
         assert self.header is not None
         handed = self.header, self._writer

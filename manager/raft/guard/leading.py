@@ -1,7 +1,7 @@
-"""What a leader does with its followers: appends out, answers in, heartbeats to who may not be sent to.
+"""Leader message handling: send appends, process replies, and send heartbeats to paused followers.
 
-The core keeps the next index of each follower; what it believes is told to it from here, as answers in its own form.
-What is known of one follower, and what of its answers counts: progress.py.
+The core tracks each follower's next index, based on replies that this module passes to it in its format. Per-follower
+state, and which replies count, are in progress.py.
 """
 
 from typing import Any
@@ -14,7 +14,7 @@ from pyswarm.manager.raft.records.codec import AppendReply, Heartbeat, Heartbeat
 from pyswarm.manager.raft.records.membership import majority
 
 DISK_SILENT_SECONDS = 10.0
-"""A leader whose disk has taken nothing for so long leaves office: it commits nothing, and others could."""
+"""A leader whose disk completes no write for this long steps down: it cannot commit, but another member could."""
 
 
 class Leading:
@@ -23,9 +23,9 @@ class Leading:
         self._feed = feed
         self._round = 0
         self._latest = NO_APPEND
-        """What was sent last, to whomever."""
+        """The last append sent to any follower."""
 
-    # -- taking up and laying down office
+    # -- gaining and losing leadership
 
     def elected(self) -> None:
         for raft_id in self._exchange.nodes:
@@ -33,7 +33,7 @@ class Leading:
         self._exchange.show_linked()
 
     def add(self, raft_id: str) -> None:
-        """Begin to follow how far `raft_id` is; anew, when a learner becomes a member."""
+        """Start tracking the progress of `raft_id`. Resets it when a learner becomes a voter."""
         self.drop(raft_id)
         self._exchange.progress[raft_id] = FollowerProgress(self._exchange.now, rules=self._exchange.rules)
 
@@ -50,10 +50,10 @@ class Leading:
         for progress in self._exchange.progress.values():
             progress.heard_at = min(progress.heard_at + seconds, self._exchange.now)
 
-    # -- rounds of heartbeats, which reads wait for
+    # -- heartbeat rounds, which reads wait for
 
     def begin_round(self) -> int:
-        """Ask every follower for a sign of life; return the number that `confirmed_round` must reach."""
+        """Send every follower a heartbeat; return the number that `confirmed_round` must reach."""
         self._round += 1
         for raft_id, progress in self._exchange.progress.items():
             self._ask(raft_id, progress)
@@ -66,7 +66,7 @@ class Leading:
         return answered[majority(len(answered)) - 1]
 
     def hears_majority(self, seconds: float, now: float) -> bool:
-        """Whether a majority, this member included, said something within the last `seconds`."""
+        """Whether a majority, including this member, has responded within the last `seconds`."""
         voters = self._exchange.voters
         heard = 1
         for _, progress in voters:
@@ -74,7 +74,7 @@ class Leading:
                 heard += 1
         return heard >= majority(len(voters) + 1)
 
-    # -- what leaves
+    # -- outgoing messages
 
     def send_append(self, raft_id: str, message: dict[str, Any]) -> None:
         """Translate the core's append; rule `limit_under_way` (S16) hides a follower whose window is full."""
@@ -101,23 +101,23 @@ class Leading:
 
     @property
     def has_news(self) -> bool:
-        """Whether a follower that may be sent to is still to be told of a commit."""
+        """Whether an unpaused follower has not been sent the latest commit index."""
         exchange = self._exchange
         committed = exchange.core.raftCommitIndex
         return any(p.told_commit < committed and id in exchange.shown for id, p in exchange.progress.items())
 
     def tell_news(self) -> None:
-        """Tell of what is committed whom no entry has told meanwhile."""
+        """Send the commit index to followers that have not received it with an entry."""
         exchange = self._exchange
         committed = exchange.core.raftCommitIndex
         if any(p.lacks_news(committed, exchange.now) and id in exchange.shown for id, p in exchange.progress.items()):
             exchange.core.send_appends()
 
     def tend(self) -> None:
-        """Keep those followers awake that the core may not send to at present, and ask those that do not answer.
+        """Send heartbeats to followers that are paused or have not replied recently.
 
-        The answer to an append waits for the follower's disk. One whose disk stalls lives all the same, and says so
-        when it is asked: a slow disk costs no leadership.
+        A reply to an append waits for the follower's disk, but a heartbeat reply does not. A follower with a stalled
+        disk thus still shows that it is alive, and does not cost the leader its quorum.
         """
         exchange = self._exchange
         for raft_id, progress in exchange.progress.items():
@@ -137,10 +137,12 @@ class Leading:
         progress.asked_at = self._exchange.now
         self._exchange.post(raft_id, Heartbeat(self._exchange.term, self._round, progress.match))
 
-    # -- what comes back
+    # -- replies
 
     def on_answer(self, node: RaftNode, message: Message) -> bool:
-        """Return whether the core must be ticked for it: not for the last of several members that hold an entry."""
+        """Handle a reply and return whether the core needs a tick; it does not for an entry that is already
+        committed.
+        """
         exchange = self._exchange
         progress = exchange.progress[node.id]
         was_shown = node.id in exchange.shown
@@ -150,7 +152,8 @@ class Leading:
             progress.answered_at = exchange.now
             rewind = progress.answered(message)
             if rewind is not None and message.next_index <= progress.match:
-                # It has lost what it acknowledged, or this is late: it knows better, and stops if it has.
+                # The reply is late, or the follower lost acknowledged entries. A heartbeat makes it stop in the latter
+                # case.
                 self._ask(node.id, progress)
         elif isinstance(message, HeartbeatReply):
             progress.round = max(progress.round, message.round)
@@ -159,11 +162,11 @@ class Leading:
         elif isinstance(message, SnapshotReply):
             self._feed.answered(node.id, progress, message)
         if exchange.now - exchange.disk_heard_at > DISK_SILENT_SECONDS:
-            # The core gives up when it is told of no answers any more (check quorum).
+            # The core steps down once it receives no more replies (check quorum).
             return False
         is_told = self._report_match(node, progress)
         if rewind is not None or not is_told:
-            # Any answer keeps the leader in office (check quorum), and a rewind says where to go on from.
+            # Any reply counts for check quorum, and a rewind also sets the next index.
             next_index = progress.match + 1 if rewind is None else rewind
             self._tell_core(node, next_index, is_rewind=rewind is not None)
         exchange.show(node.id)
@@ -176,17 +179,17 @@ class Leading:
         return any(progress.reported > committed for progress in self._exchange.progress.values())
 
     def report_matches(self) -> None:
-        """The own disk has come further: entries that waited for it only may count now."""
+        """The local durable index has advanced: report the acknowledgements that were waiting only for that."""
         for raft_id, progress in list(self._exchange.progress.items()):
             self._report_match(self._exchange.peer(raft_id), progress)
 
     def _report_match(self, node: RaftNode, progress: FollowerProgress) -> bool:
-        """Rule `count_own_copy_when_durable` (S14): tell the core what a follower holds, up to what is durable here.
+        """Rule `count_own_copy_when_durable` (S14): report a follower's match index, capped at the local durable index.
 
-        Return whether that was anything new.
+        Return whether it advanced.
 
-        The core counts its own copy always. As long as it hears of no follower ahead of our disk, it commits
-        nothing that is not on ours as well.
+        The core always counts the leader's copy. As long as it sees no follower ahead of the local disk, it commits
+        nothing that is not durable here too.
         """
         match = progress.match
         if self._exchange.rules.count_own_copy_when_durable:

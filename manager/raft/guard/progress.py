@@ -1,7 +1,8 @@
-"""What a leader knows of one follower, for one term of leadership.
+"""A leader's replication progress for one follower, during one term.
 
-Three things the core lacks: numbered appends, so that a late answer cannot rewind what was sent since; a limit on
-what is under way; and what was sent already, because the core sends everything behind an acknowledgement again.
+It adds three things that the core lacks: sequence numbers on appends, so that a late reply cannot rewind later
+progress; an in-flight window; and a record of what was sent, because the core resends everything after the last
+acknowledgement.
 """
 
 from collections import deque
@@ -12,18 +13,19 @@ from pyswarm.manager.raft.records.codec import Append, AppendReply, Entry
 from pyswarm.manager.raft.records.rules import ALL_RULES, Rules
 
 WINDOW_BYTES = 16 * 1024 * 1024
-"""Entries under way to one follower, beyond which it is sent no more until it answers."""
+"""Bytes of entries in flight to one follower, beyond which it is paused until it replies."""
 
 
 WINDOW_APPENDS = 4096
-"""Appends under way to one follower, however small: the heartbeats of a follower that has stopped are appends too."""
+"""Appends in flight to one follower, of any size: the core's heartbeats to a stopped follower are appends too."""
 
 UNANSWERED_SECONDS = 5.0
-"""A full window without an answer for this long: the answers are lost (a link lives one way), so begin anew."""
+"""After a full window with no reply for this long, assume that replies were lost (one-way link) and start over."""
 
 COMMIT_NEWS_SECONDS = 0.005
-"""How long the news that entries are committed may wait for the next entry to travel with. Under load there always is
-one, and each write costs a follower one message instead of two."""
+"""How long a new commit index may wait to be piggybacked on the next entry. Under load there always is one, so each
+write costs a follower one message instead of two.
+"""
 
 NO_APPEND = Append(0, 0, 0, 0, 0)
 
@@ -34,20 +36,20 @@ class FollowerProgress:
     """When it last answered, on the monotonic clock."""
     sequence: int = 0
     rewound_at: int = 0
-    """Rewinds asked for in answer to appends up to this one are late: the leader has gone back since."""
+    """Rejections of appends up to this sequence number are stale: the leader has rewound since."""
     sent_to: int = 0
-    """The last index that is on its way, if nothing is lost."""
+    """The last index sent, assuming that nothing was lost."""
     match: int = 0
     """The follower holds everything up to here, durably."""
     reported: int = 0
-    """What of `match` the core was told."""
+    """The part of `match` that has been reported to the core."""
     round: int = 0
     """The last round of heartbeats it answered."""
     asked_at: float = 0.0
     rules: Rules = ALL_RULES
     snapshot: SnapshotSender | None = None
     answered_at: float = 0.0
-    """When it last answered an append, or when the first of those under way was sent."""
+    """When it last replied to an append, or when the first of the in-flight appends was sent."""
     under_way: deque[tuple[int, int]] = field(default_factory=deque)
     under_way_bytes: int = 0
     sent_at: float = -1.0
@@ -68,7 +70,7 @@ class FollowerProgress:
         return self.is_window_full and now - self.answered_at > UNANSWERED_SECONDS
 
     def lacks_news(self, committed: int, now: float) -> bool:
-        """Whether it has not been told of all that is committed, and no append that could have is just on its way."""
+        """Whether it lacks the latest commit index, and no append has been sent to it very recently."""
         return self.told_commit < committed and now - self.sent_at >= COMMIT_NEWS_SECONDS
 
     def next_append(
@@ -81,10 +83,10 @@ class FollowerProgress:
         now: float,
         latest: Append = NO_APPEND,
     ) -> Append:
-        """Return the append to send, without the entries that are under way already.
+        """Return the append to send, without the entries that are already in flight.
 
-        `latest` is what the leader sent last, to whomever: the very same is returned where it says what is to be said
-        here, so that it is encoded once for all followers. Numbers only have to grow.
+        `latest` is the leader's last append to any follower. If its content fits, that same object is returned, so that
+        it is encoded once for all followers. Sequence numbers only have to increase.
         """
         self.sent_at = now
         self.told_commit = max(self.told_commit, commit)
@@ -106,7 +108,7 @@ class FollowerProgress:
         return append
 
     def answered(self, reply: AppendReply) -> int | None:
-        """Take note of an answer; return from where to go on when it asks for a rewind that is not late."""
+        """Record a reply. For a rejection that is not stale, return the index to resume from."""
         while self.under_way and self.under_way[0][0] <= reply.sequence:
             self.under_way_bytes -= self.under_way.popleft()[1]
         if reply.is_success:
@@ -114,14 +116,14 @@ class FollowerProgress:
             return None
         if self.rules.ignore_late_rewinds and reply.sequence <= self.rewound_at:
             return None
-        # Never behind what it acknowledged: a member that lost acknowledged entries must not be believed again.
+        # Never rewind below the match index: a member that lost acknowledged entries must not be trusted again.
         next_index = max(reply.next_index, self.match + 1) if self.rules.hold_to_acknowledged else reply.next_index
         self.rewound_at = self.sequence
         self.sent_to = next_index - 1
         return next_index
 
     def link_lost(self) -> None:
-        """What was under way may be gone."""
+        """Assume that in-flight appends were lost."""
         self.under_way.clear()
         self.under_way_bytes = 0
         self.sent_to = self.match

@@ -1,7 +1,7 @@
-"""The core's view of snapshots: three hooks that write in a thread and read what was restored already.
+"""PySyncObj's three snapshot hooks: write a snapshot in a thread, and load one that is already restored.
 
-The core asks for a snapshot and then asks, at every tick, whether it is finished. The pieces come from an immutable
-view that is taken at once; writing them takes as long as it takes, beside the loop.
+The core requests a snapshot and then polls at every tick whether it is finished. The chunks come from an immutable view
+that is taken immediately, and are written off the event loop.
 """
 
 import asyncio
@@ -43,7 +43,7 @@ class SnapshotJob:
         self._pace = new_pace()
         self._header: SnapshotHeader | None = None
         self.restored: SnapshotHeader | None = None
-        """What the state machine was restored from last: what the core must begin with."""
+        """The snapshot that the state machine was last restored from, which the core must start from."""
 
     @property
     def is_running(self) -> bool:
@@ -64,11 +64,11 @@ class SnapshotJob:
         self._store.write(header, pieces, pace.rest)
 
     def hurry(self) -> None:
-        """Somebody waits for the one that is being written: let it rest no more."""
+        """Stop throttling the snapshot in progress, because a caller is waiting for it."""
         self._pace.hurry()
 
     def check(self) -> int:
-        """Say how far it is; success and failure are said once."""
+        """Return the serializer state. Success and failure are each reported once."""
         if self._writing is None:
             return int(SERIALIZER_STATE.NOT_SERIALIZING)
         if not self._writing.done():
@@ -85,13 +85,13 @@ class SnapshotJob:
         return int(SERIALIZER_STATE.SUCCESS)
 
     def deserialize(self, _path: str) -> tuple[Any, Any, set[RaftNode]]:
-        """Return where the core goes on from; the state machine stands there already."""
+        """Return the core's starting point; the state machine has already been restored to it."""
         header = self.restored
         assert header is not None, "the core loads what was restored"
         return header.last, header.before, {RaftNode(m) for m in self._members_now()}
 
     async def settle(self) -> None:
-        """Wait for a snapshot under way; one that fails now is missed by nobody, and told all the same."""
+        """Wait for a snapshot in progress. A failure no longer matters, but is still logged."""
         self.hurry()
         writing = self._writing
         if writing is not None:

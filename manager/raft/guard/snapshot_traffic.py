@@ -1,8 +1,8 @@
-"""Snapshots between members: fed by the leader to who is behind its log, taken in by the follower.
+"""Snapshot transfer between members: the leader's sending side and the follower's receiving side.
 
-The core has a stream of its own, without offsets and acknowledged although it was not loaded (S11, S15): it is never
-used. The leader's core is told that the follower is out of reach while ours runs; the follower's core begins from
-the snapshot only when it is durable and restored. Pieces and streams: install.py.
+The core's built-in snapshot stream is never used, because it has no offsets and is acknowledged before it is loaded
+(S11, S15). During a transfer, the leader's core sees the follower as disconnected. The follower's core switches to the
+snapshot only once it is durable and restored. Chunks and streams are in install.py.
 """
 
 from pyswarm.manager.raft.disk.snapshots import RaftSnapshotDamaged, SnapshotHeader, SnapshotStore
@@ -24,7 +24,7 @@ class SnapshotFeed:
         self._entropy = entropy
 
     def begin(self, raft_id: str, progress: FollowerProgress) -> None:
-        """The core wants to send its own stream: hide the follower, so that it leaves its send loop, and feed it."""
+        """Start a transfer in place of the core's. Hiding the follower makes the core leave its send loop."""
         self._exchange.hide(raft_id)
         if progress.snapshot is None:
             stream = int.from_bytes(self._entropy.bytes(6), "big")
@@ -33,7 +33,7 @@ class SnapshotFeed:
         self.go_on(raft_id, progress)
 
     def go_on(self, raft_id: str, progress: FollowerProgress) -> None:
-        """Send what may be under way now; give up a stream that is stalled."""
+        """Send the chunks that fit the window, and abandon a stalled stream."""
         if progress.snapshot is not None and progress.snapshot.is_stalled(self._exchange.now):
             progress.end_snapshot()
         if progress.snapshot is not None:
@@ -50,7 +50,9 @@ class SnapshotFeed:
                 self._exchange.post(raft_id, question)
 
     def let_go(self, progress: FollowerProgress) -> None:
-        """Give up a stream whose link is broken once the log begins behind it: it would only be followed by another."""
+        """Abandon a disconnected stream once the log is compacted past its snapshot: another would have to
+        follow it.
+        """
         sender = progress.snapshot
         if sender is None or not sender.is_cut:
             return
@@ -80,20 +82,20 @@ class SnapshotIntake:
         self._exchange = exchange
         self._receiver = SnapshotReceiver(snapshots, rules=exchange.rules)
         self.is_installing = False
-        """A complete snapshot is being synced and restored; nothing else is taken meanwhile."""
+        """A complete snapshot is being synced and restored; nothing else is accepted meanwhile."""
         self.installing_from: RaftNode | None = None
-        """The leader, while the core begins from its snapshot and drops the members that the snapshot has not."""
+        """The leader, while the core loads its snapshot and drops the members that are not in it."""
         self.is_virgin = False
         """No snapshot yet: this member must be given one before it can take entries."""
 
     def take(self, node: RaftNode, piece: SnapshotPiece) -> None:
-        """Take a piece of the leader's stream and say how many have come. Raises BadMessage."""
+        """Accept a chunk of the leader's stream, and reply with the number received. Raises BadMessage."""
         exchange, receiver = self._exchange, self._receiver
         if not self.is_installing:
             try:
                 header = receiver.begins(piece)
             except RaftSnapshotDamaged as error:
-                # On the wire, not on our disk: no reason to stop.
+                # The corruption is in the message, not on the local disk, so this member need not stop.
                 raise BadMessage(f"{node.id} sends a snapshot that is none: {error.message}") from error
             if header is not None:
                 if self._is_needless(header):
@@ -103,7 +105,8 @@ class SnapshotIntake:
             elif receiver.take(piece):
                 assert receiver.header is not None
                 if self._is_needless(receiver.header):
-                    # What it covers, and perhaps more, has come by appends meanwhile, and was promised to be kept.
+                    # Appends have meanwhile delivered what it covers, and perhaps more, which was acknowledged and must
+                    # stay.
                     self._promise_held(node, piece, receiver.header, received=receiver.received)
                     receiver.abort()
                     return
@@ -112,7 +115,7 @@ class SnapshotIntake:
             exchange.post(node.id, SnapshotReply(exchange.term, piece.stream, receiver.received))
 
     def _install(self, node: RaftNode, piece: SnapshotPiece) -> None:
-        """Rule `restore_before_answer` (S11): that it is installed is said in `installed`, not here."""
+        """Rule `restore_before_answer` (S11): installation is acknowledged in `installed`, not here."""
         self.is_installing = True
         header, writer = self._receiver.hand_over()
         if not self._exchange.rules.restore_before_answer:
@@ -132,14 +135,14 @@ class SnapshotIntake:
         return header.index <= self._exchange.committed or journal.term_at(header.index) == header.term
 
     def installed(self, header: SnapshotHeader) -> None:
-        """The snapshot is on the disk and in the state machine: let the core begin from it, and say so."""
+        """The snapshot is durable and restored: switch the core to it, and reply to the leader."""
         exchange = self._exchange
         leader = exchange.core.believed_leader or NOBODY
         install = {
             "type": "append_entries",
             "term": exchange.term,
             "commit_index": exchange.core.raftCommitIndex,
-            # Makes the core call the deserializer; the bytes went another way.
+            # Makes the core call the deserializer; the data was transferred separately.
             "serialized": (b"", True, True),
         }
         self.installing_from = leader
@@ -149,7 +152,7 @@ class SnapshotIntake:
             raise Internal(f"the core did not begin from the snapshot of entry {header.index}")
         self.is_installing = self.is_virgin = False
         self._receiver.abort()
-        # The leader is asked to go on by the success it sees; who that is, it may have changed meanwhile.
+        # This reply makes the leader resume appends. It may be a different leader by now.
         if leader != NOBODY:
             exchange.promise(leader.id, SnapshotReply(exchange.term, 0, 0, installed_index=header.index))
 

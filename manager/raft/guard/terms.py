@@ -1,7 +1,7 @@
-"""What follows from a message's term, before anything else of it counts (the paper's section 5.1).
+"""Sender and term checks, applied to every message before anything else (section 5.1 of the Raft paper).
 
-The core answers nothing to a message of an older term and ignores the term of an answer, so a deposed leader would
-go on for `quorum_lost_seconds` and an answer of an earlier leadership would count in the present one.
+The core does not respond to messages of an older term, and ignores the term of a reply. A deposed leader would
+therefore continue for `quorum_lost_seconds`, and a reply from an earlier term would count in the current one.
 """
 
 from pyswarm.manager.raft.guard.core import RaftNode
@@ -18,12 +18,13 @@ from pyswarm.manager.raft.records.codec import (
 )
 
 FROM_STRANGERS = Append | Heartbeat | SnapshotPiece | VoteRequest | PreVoteRequest
-"""What is taken of members this one does not know: a member that lags does not know yet who has joined, so it must
-follow and may vote for a member unknown to it. All else from strangers is an answer, and does not count."""
+"""Messages accepted from unknown members. A lagging member does not know who has joined, so it must follow, and may
+vote for, a member that it does not know. All other messages from non-members are replies, and are ignored.
+"""
 
 
 def counts_sender(exchange: Exchange, raft_id: str, message: Message) -> bool:
-    """Rules `members_only` and `refuse_removed`: whether anything at all that `raft_id` says matters."""
+    """Rules `members_only` and `refuse_removed`: whether this message from `raft_id` is considered at all."""
     if exchange.knows(raft_id):
         return True
     if exchange.host.was_removed(raft_id):
@@ -38,7 +39,7 @@ def is_outdated(exchange: Exchange, message: Message) -> bool:
 
 
 def answer_old_term(exchange: Exchange, node: RaftNode, message: Message) -> None:
-    """Rule `answer_old_terms`: tell who leads or stands in an older term that its time is over."""
+    """Rule `answer_old_terms`: send the current term to a leader or candidate of an older one."""
     if exchange.rules.answer_old_terms and isinstance(message, FROM_STRANGERS):
         exchange.post(node.id, TermNotice(exchange.term))
 

@@ -1,1 +1,1 @@
-"""What members say to each other and write down, as values: messages, log entries, members, rules, settings."""
+"""Raft data types: messages, log entries, membership, safety rules and settings."""

@@ -1,7 +1,7 @@
-"""The messages between members, and their bytes: msgpack of typed records, nothing else is ever decoded.
+"""Raft messages and their wire encoding: length-prefixed msgpack of typed records. Nothing else is ever decoded.
 
-Every message carries the sender's term. An entry is (command, index, term), in the order in which the core keeps
-it; commands are opaque here (commands.py). What the messages mean: guard.py.
+Every Raft message carries the sender's term. An entry is (command, index, term), in the core's field order; commands
+are opaque here (commands.py). guard.py handles the messages.
 """
 
 from collections.abc import Iterator
@@ -13,12 +13,12 @@ from pyswarm.manager.raft.port import Member
 from pyswarm.proto.errors import InvalidArgument
 
 FRAME_BYTES_MAX = 12 * 1024 * 1024
-"""Largest frame on a stream: the largest batch of entries (4 MiB and one entry more), with room."""
+"""Largest frame on a stream: the largest batch of entries (4 MiB plus one entry), with a margin."""
 
 LENGTH_BYTES = 4
 
 BUFFER_BYTES = 64 * 1024
-"""What a stream is received into at first; it grows with the frames."""
+"""Initial size of a stream's receive buffer, which grows with the frames."""
 
 BUFFER_BYTES_KEPT = 1024 * 1024
 """A larger buffer is given back once it is empty."""
@@ -28,19 +28,19 @@ Entry = tuple[bytes, int, int]
 
 
 UNREADABLE = (msgspec.MsgspecError, ValueError, OverflowError, RecursionError)
-"""All that decoding bytes of unknown origin raises: text that is no UTF-8 is a plain ValueError."""
+"""All exceptions from decoding untrusted bytes; invalid UTF-8 raises a plain ValueError."""
 
 
 class BadMessage(InvalidArgument):
-    """A peer sent what no version of ours sends; its connection is closed."""
+    """A peer sent something that no pyswarm version sends; its connection is closed."""
 
     remedy = "All managers of a cluster must run compatible versions."
 
 
 class ClockSample(Struct, frozen=True, array_like=True, tag="clock"):
-    """The sender's system clock, and the time by which it decides once that is established (manager/clock/).
+    """The sender's system clock, and its cluster time once that is established (manager/clock/).
 
-    No part of consensus. Sent only to members whose greeting had one: older ones would close the stream.
+    Not part of Raft. Sent only to members whose Hello included one, because older versions would close the stream.
     """
 
     system_time: float
@@ -58,13 +58,13 @@ class Hello(Struct, frozen=True, array_like=True, tag="hello"):
 
 
 class Removed(Struct, frozen=True, array_like=True, tag="removed"):
-    """The only word ever said to who dialled: the cluster has removed your node. The stream ends with it."""
+    """The only frame ever sent to the dialling side: its node was removed from the cluster. It ends the stream."""
 
     node_id: str
 
 
 class Append(Struct, frozen=True, array_like=True, tag="append"):
-    """Entries behind (`prev_index`, `prev_term`). `sequence` counts what this leader sent to this follower."""
+    """AppendEntries, after (`prev_index`, `prev_term`). `sequence` numbers this leader's appends to this follower."""
 
     term: int
     sequence: int
@@ -75,8 +75,9 @@ class Append(Struct, frozen=True, array_like=True, tag="append"):
 
 
 class AppendReply(Struct, frozen=True, array_like=True, tag="append-reply"):
-    """`is_success`: the follower holds all before `next_index`, durably, as the leader of `term` sent it.
-    Otherwise: go on from `next_index`. `sequence` is that of the append it answers."""
+    """On success, the follower has durably stored all entries before `next_index`, as sent by the leader of `term`.
+    Otherwise the leader must retry from `next_index`. `sequence` is that of the append being answered.
+    """
 
     term: int
     sequence: int
@@ -85,8 +86,9 @@ class AppendReply(Struct, frozen=True, array_like=True, tag="append-reply"):
 
 
 class Heartbeat(Struct, frozen=True, array_like=True, tag="heartbeat"):
-    """A sign of life that asks for one; `round` numbers what reads wait for. `match`: what the receiver has
-    acknowledged to this leader."""
+    """A heartbeat, which requests a reply. `round` is the number that reads wait for; `match` is the index that the
+    receiver has acknowledged to this leader.
+    """
 
     term: int
     round: int
@@ -112,7 +114,7 @@ class Vote(Struct, frozen=True, array_like=True, tag="vote"):
 
 
 class PreVoteRequest(Struct, frozen=True, array_like=True, tag="pre-vote-request"):
-    """Would you vote for me in `term`? Changes nothing at either end."""
+    """Asks whether the receiver would vote for the sender in `term`. Changes no state at either end."""
 
     term: int
     last_index: int
@@ -125,19 +127,19 @@ class PreVote(Struct, frozen=True, array_like=True, tag="pre-vote"):
 
 
 class TermNotice(Struct, frozen=True, array_like=True, tag="term-notice"):
-    """You sent something of an older term than mine."""
+    """The reply to a message of an older term; carries the current term."""
 
     term: int
 
 
 class TimeoutNow(Struct, frozen=True, array_like=True, tag="timeout-now"):
-    """The leader hands over: stand for election at once."""
+    """Leadership transfer: the receiver must campaign at once."""
 
     term: int
 
 
 class SnapshotPiece(Struct, frozen=True, array_like=True, tag="snapshot-piece"):
-    """Piece `number` (from 0) of the snapshot sent as `stream`; piece 0 is its header."""
+    """Chunk `number` (from 0) of the snapshot sent as `stream`; chunk 0 is its header."""
 
     term: int
     stream: int
@@ -147,8 +149,9 @@ class SnapshotPiece(Struct, frozen=True, array_like=True, tag="snapshot-piece"):
 
 
 class SnapshotReply(Struct, frozen=True, array_like=True, tag="snapshot-reply"):
-    """`received` pieces of `stream` have come, in order. `installed_index` is not 0 once the follower's log holds,
-    durably, everything up to it."""
+    """`received` chunks of `stream` have arrived, in order. `installed_index` is nonzero once the follower durably
+    holds everything up to it.
+    """
 
     term: int
     stream: int
@@ -178,7 +181,7 @@ _decoder: "msgspec.msgpack.Decoder[Frame]" = msgspec.msgpack.Decoder(Frame)
 
 
 def encode_frame(message: Frame) -> bytes:
-    """Return the message behind its length."""
+    """Return the encoded message with its length prefix."""
     # Not `encode_into`: its buffer grows by reallocation, which for a large message costs more than all of the rest.
     content = _encoder.encode(message)
     return len(content).to_bytes(LENGTH_BYTES, "big") + content
@@ -193,7 +196,7 @@ def decode(data: bytes | memoryview) -> Frame:
 
 
 class FrameReader:
-    """Cut a stream into frames: what comes is put where `room` says, and read there. Keeps one incomplete frame."""
+    """Split a stream into frames, in place: data is received into `writable_buffer`. Holds one incomplete frame."""
 
     def __init__(self) -> None:
         self._buffer = memoryview(bytearray(BUFFER_BYTES))
@@ -203,7 +206,7 @@ class FrameReader:
         """Bytes that the incomplete frame still lacks, as far as that is known."""
 
     def room(self, size: int) -> memoryview:
-        """Return where `size` bytes or more can be put; then call `received`."""
+        """Return a buffer with space for at least `size` bytes. Call `received` after filling it."""
         if len(self._buffer) - self._end < size:
             kept = self._buffer[self._start : self._end]
             needed = len(kept) + max(size, self._missing)
@@ -214,7 +217,7 @@ class FrameReader:
         return self._buffer[self._end :]
 
     def received(self, count: int) -> Iterator[memoryview]:
-        """Yield the frames that the next `count` bytes complete; each is to be read before the next one is asked for.
+        """Yield the frames completed by the next `count` bytes. Each must be consumed before the next is requested.
 
         Raises BadMessage for a frame that is too large.
         """

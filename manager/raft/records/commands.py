@@ -1,9 +1,9 @@
-"""What stands in the log: how a batch of proposals and a membership change become the bytes of one entry (pure).
+"""Log entry encoding: proposal batches and membership changes as command bytes (pure).
 
-A command is one byte that the core knows (regular, no-op, membership) and a body in our own encoding. The core
-wants to pickle bodies; it gets these functions in pickle's place (core.py), so nothing is ever unpickled.
+A command is one type byte defined by the core (regular, no-op, membership) and a body in our encoding. The core expects
+to pickle bodies; core.py substitutes these functions, so nothing is ever unpickled.
 
-That a member has moved to another address is a regular command to the core, because the voters stay the same.
+An address change is a regular command to the core, because the voters stay the same.
 """
 
 from collections.abc import Sequence
@@ -38,7 +38,7 @@ _MEMBERSHIP = bytes([MEMBERSHIP])
 _encoder = msgspec.msgpack.Encoder()
 _batch_decoder = msgspec.msgpack.Decoder(tuple[bytes, ...])
 _batch_checker = msgspec.msgpack.Decoder(tuple[memoryview, ...])
-"""Reads the same and copies nothing."""
+"""Validates the same format without copying."""
 
 _change_decoder = msgspec.msgpack.Decoder(MemberChange)
 
@@ -64,7 +64,7 @@ def encode_change(change: MemberChange) -> bytes:
 
 
 def encode_move(member: Member) -> bytes:
-    """Return the body of the regular command that says where `member` is to be found from now on."""
+    """Return the body of the regular command that records `member`'s new address."""
     return _MOVE_MARK + _encoder.encode(MemberChange("move", member))
 
 

@@ -1,7 +1,7 @@
-"""Who is a member: the snapshot's members and every change in the log behind it, committed or not (pure).
+"""Compute the membership: the snapshot's members plus every later change in the log, committed or not (pure).
 
-That is the rule of the Raft thesis: a change is in force as soon as it is in the log, also after a restart. A
-member without a snapshot does not know its group: it is told by its first snapshot, and until then can only vote.
+As in the Raft thesis, a change takes effect as soon as it is in the log, also after a restart. A member without a
+snapshot learns its group from its first snapshot, and can only vote until then.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
@@ -27,8 +27,9 @@ def after(
 
 
 REMOVED_MAX = 16_384
-"""Raft ids of removed members that are remembered, the latest: they are random and made anew at each join, so one
-that is older can only come back with a machine that slept through as many changes."""
+"""How many of the most recently removed raft ids are remembered. Ids are random and new for each join, so an older one
+can return only with a machine that was offline for that many changes.
+"""
 
 
 def removed_after(

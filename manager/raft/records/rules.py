@@ -1,25 +1,24 @@
-"""The repairs around the consensus core, each with a switch, so that a test can prove that it is needed.
+"""The Raft rules that the guard adds to PySyncObj, each with a switch so that a test can prove that it is needed.
 
-PySyncObj 0.3.17 breaks the Raft paper in known ways; every repair that is a decision of ours has one name here. All
-are in force always: `RaftEngine.open` refuses anything else. Only simulations and scripts build a member with one
-switched off, and expect it to lose writes, to stall or to be disturbed. Values only; read by the modules named below.
+PySyncObj 0.3.17 violates the Raft paper in known ways, and every fix that is a runtime decision is named here. All are
+always enabled: `RaftEngine.open` rejects anything else. Only simulations and scripts disable one, and expect the member
+to lose writes, stall or be disrupted. Values only; read by the modules named below.
 
-Repairs that have no switch, because they are a way of building and not a decision (with the test that holds them):
+These fixes are structural and have no switch (listed with the test that covers them):
 
-    S6, S9   segments and snapshots on disk, pwrite and fallocate instead of a mapping    test_wal.py, test_journal.py
-    S7       no entry is larger than the core's batch, so it never cuts one in pieces     test_core_pinned.py
-    S8       one replicated call; what raises in it stops the member                      test_group.py
-    S10      nothing is pickled: messages and commands are our own msgpack                test_core_pinned.py
-    -        a stored commit index beyond the log says nothing                            test_journal.py
-    -        one entry carries all that waits; no fork; nothing is polled                 test_core_pinned.py
+    S6, S9   segments and snapshots on disk, pwrite and fallocate instead of mmap   test_wal.py, test_journal.py
+    S7       no entry is larger than the core's batch, so it never splits one       test_core_pinned.py
+    S8       one replicated call; an exception in it stops the member               test_group.py
+    S10      nothing is pickled: messages and commands are msgpack                  test_core_pinned.py
+    -        a stored commit index beyond the log is ignored                        test_journal.py
+    -        one entry carries all queued proposals; no fork; no polling            test_core_pinned.py
 """
 
 from msgspec import Struct
 
 
 class Rules(Struct, frozen=True, kw_only=True):
-    """True: the repair is in force. The labels S1 to S17 are those of the defects as docs/reference/consensus.md
-    lists them."""
+    """True enables the fix. The labels S1 to S17 refer to the defects listed in docs/reference/consensus.md."""
 
     # -- entries (following.py, appends.py, progress.py)
 
@@ -33,16 +32,16 @@ class Rules(Struct, frozen=True, kw_only=True):
     """S4: an acknowledgement of an earlier leadership does not count."""
 
     limit_under_way: bool = True
-    """S16: what is under way to one follower is limited."""
+    """S16: the appends in flight to one follower are limited."""
 
     ignore_late_rewinds: bool = True
-    """S17: a rewind asked for before the leader went back does not move it again."""
+    """S17: a rejection from before the leader's last rewind does not cause another one."""
 
     rewind_to_committed: bool = True
-    """S17: a follower whose log differs asks for all behind its commit index, not for one step back."""
+    """S17: a follower with a conflicting log rewinds to its commit index, not by one entry at a time."""
 
     hold_to_acknowledged: bool = True
-    """A follower is never rewound behind what it acknowledged: who lost that is not believed again."""
+    """A follower is never rewound below its match index: one that lost acknowledged entries is not trusted again."""
 
     # -- elections and terms (electing.py, elections.py, terms.py)
 
@@ -50,13 +49,13 @@ class Rules(Struct, frozen=True, kw_only=True):
     """S3: a vote counts once per voter and candidacy."""
 
     members_only: bool = True
-    """Answers and votes of who is not a member do not count."""
+    """Replies and votes from non-members do not count."""
 
     refuse_removed: bool = True
-    """Who was removed is not listened to, and its raft id is never a member again."""
+    """A removed member's messages are ignored, and its raft id can never be added again."""
 
     answer_old_terms: bool = True
-    """Who speaks in an older term is told the newer one."""
+    """A request from an older term gets the current term in reply."""
 
     adopt_newer_terms: bool = True
     """A newer term in any answer makes a leader or candidate step down."""
@@ -65,15 +64,15 @@ class Rules(Struct, frozen=True, kw_only=True):
     """A leader that hears no majority for `quorum_lost_seconds` stops leading."""
 
     pre_vote: bool = True
-    """Nobody stands for election before a majority would vote for it."""
+    """A member campaigns only after a majority has agreed to vote for it."""
 
     sticky_leader: bool = True
-    """Who hears a leader does not help to depose it, unless the leader hands over."""
+    """A member that hears a leader does not help to depose it, except in a leadership transfer."""
 
     # -- the disk (gate.py, leading.py)
 
     wait_for_disk: bool = True
-    """S14: votes, acknowledgements and candidacies leave only when what they promise is durable."""
+    """S14: votes, acknowledgements and vote requests are sent only once the state behind them is durable."""
 
     count_own_copy_when_durable: bool = True
     """S14: the leader counts its own copy of an entry only when that is durable."""
@@ -84,7 +83,7 @@ class Rules(Struct, frozen=True, kw_only=True):
     """S11: a received snapshot is acknowledged when it is restored and durable, not before."""
 
     number_pieces: bool = True
-    """S15: pieces of a snapshot are taken only in their order within one stream."""
+    """S15: snapshot chunks are accepted only in order, within one stream."""
 
     # -- members, proposals, reads (roster.py, state.py, proposals.py, reads.py)
 
@@ -95,7 +94,7 @@ class Rules(Struct, frozen=True, kw_only=True):
     """S12: after a restart, changes of members in the log are in force, committed or not."""
 
     unknown_when_deposed: bool = True
-    """S13: a proposal under way when leadership is lost has an unknown outcome; it is not called refused."""
+    """S13: a proposal in flight when leadership is lost is reported as unknown, not as rejected."""
 
     confirm_reads: bool = True
     """A read waits until a majority has confirmed that this member still leads."""

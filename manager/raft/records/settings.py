@@ -1,7 +1,7 @@
-"""What a member of the consensus group can be told: time limits, sizes, and where its credentials come from.
+"""Raft settings: timeouts, size limits, and the source of TLS credentials.
 
-Values only. The defaults suit a LAN; `RaftSettings` refuses orders of magnitude that would make elections
-impossible. Read by engine.py and what it is built of.
+Values only. The defaults suit a LAN; `RaftSettings` rejects timeouts that would make elections impossible. Read by
+engine.py and its parts.
 """
 
 import ssl
@@ -14,7 +14,7 @@ from pyswarm.proto.errors import InvalidArgument
 
 
 class TlsProvider(Protocol):
-    """Asked for each new connection, so that a renewed certificate is taken up without a restart."""
+    """Called for each new connection, so that a renewed certificate takes effect without a restart."""
 
     def __call__(self) -> tuple[ssl.SSLContext, ssl.SSLContext]:
         """Return (server, client) contexts: TLS 1.3 only, both certificates required, host names not checked."""
@@ -29,7 +29,7 @@ class RaftSettings(Struct, frozen=True, kw_only=True):
 
     heartbeat_seconds: float = 0.1
     election_seconds: tuple[float, float] = (0.4, 0.8)
-    """A follower that heard no leader for a random time between the two stands for election."""
+    """The range of the randomized election timeout."""
 
     quorum_lost_seconds: float = 1.5
     """A leader that heard no majority for this long stops leading."""
@@ -40,24 +40,23 @@ class RaftSettings(Struct, frozen=True, kw_only=True):
 
     snapshot_tail_entries: int = 1_000
     snapshot_tail_bytes: int = 64 * 1024 * 1024
-    """Entries that a snapshot covers and that are kept, so that a slow follower need not be given a snapshot: up to
-    either of the two."""
+    """Limits on the compacted entries that are retained, so that a slow follower does not need a snapshot."""
 
     payload_bytes_max: int = 1_572_864
     """Largest single proposal."""
 
     entry_bytes_max: int = 1_048_576
     entry_proposals_max: int = 512
-    """One journal entry carries all waiting proposals, up to either of the two (a larger one travels alone)."""
+    """One journal entry carries all queued proposals, up to either limit. A larger proposal is sent alone."""
 
     proposals_max: int = 4096
-    """Proposals that may wait for their turn; one more is refused as unavailable."""
+    """Proposals that may be queued; further ones are rejected as unavailable."""
 
     segment_bytes: int = 16 * 1024 * 1024
     """A journal segment that reached this size is followed by a new one."""
 
     rules: Rules = ALL_RULES
-    """The repairs in force: all, except in a test of what happens without one."""
+    """The enabled rules: all, except in a test of what happens without one."""
 
     def __post_init__(self) -> None:
         low, high = self.election_seconds

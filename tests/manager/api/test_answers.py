@@ -1,4 +1,4 @@
-"""Who wrote is answered with what it wrote, whatever others have done to it by then."""
+"""A write's response shows what it wrote, regardless of later writes."""
 
 from collections.abc import Awaitable, Callable
 from typing import Any
@@ -18,7 +18,7 @@ from pyswarm.proto.v1 import types_pb2
 
 
 class Overtaken(SingleNodeConsensus):
-    """Has `behind` done right after the next write, before the caller of that one learns of it."""
+    """Runs `behind` right after the next write, before that write returns to its caller."""
 
     behind: Callable[[], Awaitable[object]] | None = None
 

@@ -1,4 +1,4 @@
-"""Requests that come at once are judged as if they had come one after the other."""
+"""Concurrent requests are validated as if they were serial."""
 
 import asyncio
 from collections.abc import AsyncIterator

@@ -1,4 +1,4 @@
-"""What workers are told of the cluster, and what not."""
+"""What the Discovery service shows to workers, and what it hides."""
 
 import asyncio
 from typing import Any
@@ -30,7 +30,7 @@ LISTS = {"ListServices": pb.ListServicesRequest, "ListTasks": pb.ListTasksReques
 
 
 async def discovery(*, format: int = FORMAT, is_hidden: bool = False) -> DiscoveryServicer:
-    """Return that of a cluster that has X wherever a worker has no business."""
+    """Return the servicer of a cluster that has X in every field that workers must not see."""
     container = spec.ContainerSpec(
         "web:1", command=(X,), args=(X,), env=(f"A={X}",), dir=X, user=X, hostname=X, pre_stop=(X,), extra_hosts=(X,),
         mounts=(spec.Mount(source=X, volume=spec.VolumeSpec(options={"o": X})),), healthcheck=spec.HealthConfig((X,)),

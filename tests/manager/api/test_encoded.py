@@ -1,4 +1,4 @@
-"""Messages of nodes that are kept: never one of what a node was before."""
+"""The node message cache never returns a stale message."""
 
 import pytest
 from lib.builders import a_node

@@ -1,4 +1,4 @@
-"""Events that are remembered are told a little at a time: thousands of them, and nobody may have asked for any."""
+"""Replaying the event history yields to the event loop, and reports correct timestamps."""
 
 import asyncio
 

@@ -1,4 +1,4 @@
-"""A manager that asks to join counts only if it is still wanted when it would."""
+"""A joining manager becomes a voter only if it still has the manager role at that point."""
 
 import asyncio
 

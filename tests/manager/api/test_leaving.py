@@ -1,4 +1,4 @@
-"""A manager that leaves is a worker in the end, whatever becomes of the leader that it asked."""
+"""A leaving manager ends up as a worker, even if the leader that it asked fails."""
 
 import asyncio
 
@@ -100,7 +100,7 @@ async def test_who_cannot_wait_until_a_newcomer_is_added_is_removed_all_the_same
     set_caller(Caller(is_local=True))
     leaving = asyncio.create_task(leader.membership.Leave(LEAVE, None))
     try:
-        # Seen to from then on, whoever leads (leader/roles.py).
+        # From here on, any leader's role manager completes it (leader/roles.py).
         await eventually(lambda: leader.leaving.spec.role is Role.WORKER, seconds=5)
     finally:
         joining.cancel()

@@ -1,4 +1,4 @@
-"""Which tasks a listing finds, and that the largest keeps nobody waiting."""
+"""Task listing: its filters, and that a large listing does not block the event loop."""
 
 import threading
 from collections.abc import Iterable
@@ -56,7 +56,7 @@ def test_what_tasks_name_comes_with_them_once():
 
 
 class TasksOnly(Snapshot):
-    """A view of so many tasks that nobody should walk over them."""
+    """A snapshot whose tasks must not be scanned."""
 
     __slots__ = ()
 

@@ -1,4 +1,4 @@
-"""What the log broker tells nodes and readers: who is waited for, who is noted as missing, when a reading ends."""
+"""The log broker: which nodes it waits for, which it reports as missing, and when a stream ends."""
 
 import asyncio
 from collections.abc import AsyncIterator
@@ -212,7 +212,7 @@ async def _to_the_end(stream: AsyncIterator[pb.LogMessage]) -> None:
 
 
 async def test_who_reads_what_there_is_follows_nothing(broker: LogBroker, store: Store):
-    """Nor would whoever reads slowly have the store keep thousands of commits for nobody."""
+    """Otherwise a slow reader would make the store queue thousands of unused commits."""
     line = asyncio.ensure_future(anext(stream := broker.subscribe(wish("t1", "t3"))))
     await line
     assert store.followers == 0

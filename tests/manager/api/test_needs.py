@@ -1,4 +1,4 @@
-"""Before a deploy, nodes are asked for the paths that services need: how many, and what people are told."""
+"""Path queries to nodes before a deploy: how many nodes are queried, and the resulting warnings."""
 
 import asyncio
 from collections.abc import AsyncIterator, Callable, Collection, Mapping, Sequence
