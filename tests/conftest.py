@@ -1,4 +1,4 @@
-"""What holds for every test: root where the kernel is needed, and nothing left behind on the machine."""
+"""Shared pytest setup: root checks for kernel tests, xdist grouping, and the leak check after the run."""
 
 import os
 import time
@@ -19,17 +19,17 @@ if TYPE_CHECKING:
 
 repair_timeouts()
 
-# How long an example takes says how busy the machine is, not whether the code is right.
+# An example's duration measures the machine's load, not the code's correctness.
 settings.register_profile("any machine", deadline=None, suppress_health_check=[HealthCheck.too_slow])
 settings.load_profile("any machine")
 
 SETTLE_SECONDS = 10.0
-"""The kernel tears namespaces down in the background, so a leak is what is still there after this time."""
+"""The kernel tears namespaces down in the background, so only what remains after this time is a leak."""
 
 
 @pytest.fixture(scope="session")
 def own_node(tmp_path_factory: pytest.TempPathFactory) -> "Iterator[OwnNode]":
-    """A real node without a cluster, for tests marked `kernel`. Each removes what it has made there."""
+    """A real node without a cluster, for tests marked `kernel`. Each test removes what it creates there."""
     from lib.own_node import own_node
 
     with own_node(tmp_path_factory.mktemp("o")) as node:
@@ -37,16 +37,16 @@ def own_node(tmp_path_factory: pytest.TempPathFactory) -> "Iterator[OwnNode]":
 
 
 def _is_worker(config: pytest.Config) -> bool:
-    """Whether this process has its tests from another one, as with `-n 2`."""
+    """Whether this process is an xdist worker, as with `-n 2`."""
     return hasattr(config, "workerinput")
 
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_configure(config: pytest.Config) -> None:
-    """Give each process that tests a directory of its own: below another's, the paths of sockets get too long."""
+    """Give each xdist worker its own top-level temporary directory: nested ones make socket paths too long."""
     if _is_worker(config):
         config.option.basetemp = None
-    # In the order of `_turn`, not by the number of tests.
+    # Schedule in the order of `_priority`, not by the number of tests.
     config.option.loadscopereorder = False
     # The suites that run apart install what they need by their own targets.
     if not any(_is_named(suite, config) for suite in _APART):
@@ -63,13 +63,13 @@ def _is_named(folder: Path, config: pytest.Config) -> bool:
 
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
-    """Leave out the tests in virtual machines, of packages and of clouds unless they are named: they take minutes."""
+    """Skip collecting the VM, package and cloud tests unless they are named explicitly: they take minutes."""
     return True if collection_path in _APART and not _is_named(collection_path, config) else None
 
 
 @pytest.hookimpl(trylast=True)
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """Skip what needs root, saying so, unless CI runs: there it must fail instead. Share out what is shared out."""
+    """Skip tests that need root, with a reason, except in CI, where they must fail. Assign the xdist groups."""
     if os.geteuid() != 0 and not os.environ.get("CI"):
         for item in items:
             if item.get_closest_marker("kernel") or item.get_closest_marker("e2e"):
@@ -81,7 +81,7 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
 
 
 _IN_TURN = ("e2e", "kernel")
-"""What has one of these marks is tested by one process, one after the other. These take longest, and begin first."""
+"""Tests with one of these marks run serially in one process. They take longest, so they start first."""
 
 
 def _turn(item: pytest.Item) -> int:
@@ -90,7 +90,7 @@ def _turn(item: pytest.Item) -> int:
 
 
 def _group(item: pytest.Item) -> str:
-    """Return the name of what one process tests: all with a mark, or else a file's tests."""
+    """Return the xdist group of a test: its serial mark, or else its file."""
     return next((name for name in _IN_TURN if item.get_closest_marker(name)), str(item.path))
 
 
@@ -98,7 +98,7 @@ BEFORE = pytest.StashKey[dict[str, frozenset[str]]]()
 
 
 def pytest_sessionstart(session: pytest.Session) -> None:
-    """Remember what there is on the machine before the run. Of several processes that test, none knows it alone."""
+    """Record the machine's state before the run. No single xdist worker could do this for the whole run."""
     if os.geteuid() == 0 and not _is_worker(session.config) and not session.config.option.collectonly:
         session.config.stash[BEFORE] = census()
 

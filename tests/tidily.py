@@ -1,10 +1,10 @@
-"""Run a command, and when it has ended remove what it has left on the machine, also after Ctrl-C or a crash.
+"""Run a command, then clean up the processes, mounts and cgroups it leaked, even after Ctrl-C or a crash.
 
-    python tests/tidily.py COMMAND…
+    python tests/run_with_cleanup.py COMMAND…
 
-Daemons and containers are made to outlive whoever starts them, and pytest kills a process that tests when it takes 10 s
-to tidy up. Here all orphans become this process's children, so it ends those and no others. The exit status is the
-command's: the leak check of `conftest.py` has spoken by then.
+Daemons and containers are designed to outlive their parent, and pytest kills a test worker that takes 10 s to clean up.
+All orphans become children of this process, so it kills those and no others. The exit status is the command's: the leak
+check in `conftest.py` has already reported by then.
 """
 
 import fcntl
@@ -22,14 +22,14 @@ from pyswarm.agent_runtime.kernel import numbers, syscalls
 from pyswarm.deploy.lab.cgroups import remove_cgroup_tree
 
 _FOLDERS = ("pyswarm-", "pytest-of-")
-"""How the folders of tests begin, in the folder for temporary files."""
+"""The name prefix of the tests' directories in the temporary directory."""
 
 
 def run(command: list[str]) -> int:
-    """Return the status as a shell tells it. Meanwhile orphans are reaped, as init would."""
+    """Return the exit status as a shell reports it. Reap orphans meanwhile, as init would."""
     syscalls.prctl(numbers.PR_SET_CHILD_SUBREAPER, 1)
     child = os.posix_spawnp(command[0], command, os.environ, setsigdef=[signal.SIGPIPE, signal.SIGXFSZ])
-    # The terminal tells the command by itself.
+    # The terminal signals the command directly.
     for number in (signal.SIGINT, signal.SIGHUP):
         signal.signal(number, signal.SIG_IGN)
     signal.signal(signal.SIGTERM, lambda number, _: os.kill(child, number))
@@ -41,7 +41,7 @@ def run(command: list[str]) -> int:
 
 
 def end_orphans() -> None:
-    """Their children become ours in turn. One in a frozen cgroup ends only when that is thawed."""
+    """Kill all orphans; their children become ours in turn. A process in a frozen cgroup only exits once thawed."""
     while orphans := Path(f"/proc/self/task/{os.getpid()}/children").read_text().split():
         for pid in orphans:
             os.kill(int(pid), signal.SIGKILL)
@@ -75,7 +75,7 @@ def main() -> int:
     mounts, cgroups = leaks.mounts(), leaks.cgroups()
     status = run(sys.argv[1:])
     end_orphans()
-    # Mounts and cgroups do not say whose they are: beside another run they stay.
+    # Mounts and cgroups have no recorded owner, so leave them alone while another run is active.
     with suppress(BlockingIOError):
         fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
         remove(leaks.mounts() - mounts, leaks.cgroups() - cgroups)

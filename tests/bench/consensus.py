@@ -1,9 +1,9 @@
-"""Durable committed writes of three managers beside three members of etcd, and what losing a leader costs.
+"""Benchmark Raft write throughput and leader failover: three managers against three etcd members.
 
-Both sides run on loopback with mutual TLS between members, and sync every write to the same disk; rounds are
-interleaved, and whoever is not measured is stopped meanwhile. Ours proposes in the leader's process, as the manager's
-loops do; etcd is written to through its own Go client, without TLS, whose share of the processors is shown. The API is
-measured beside a bare grpc.aio echo with mutual TLS.
+Both sides run on loopback with mutual TLS between members, and sync every write to the same disk. Rounds are
+interleaved, and the side that is not being measured is paused. pyswarm proposes in the leader's process, as the
+manager's loops do; etcd is written to through its own Go client, without TLS, and that client's CPU share is shown. The
+API is compared with a bare grpc.aio echo server with mutual TLS.
 
     python tests/bench/consensus.py                     # the table, and one line of JSON at the end
     python tests/bench/consensus.py --only rates api    # some parts
@@ -38,7 +38,7 @@ CASES = [(256, 1, 1), (256, 16, 1), (256, 128, 1), (1024, 1, 1), (1024, 16, 1), 
 RESTART_ENTRIES = 100_000
 NO_SNAPSHOTS = {"snapshot_entries": 10**9, "snapshot_bytes": 1 << 40}
 ETCD_SETTLES_SECONDS = 1.5
-"""After it was stopped for a while, etcd's members may elect a leader anew."""
+"""After a pause, etcd's members may hold a new election."""
 
 Figures = dict[str, float]
 
@@ -54,7 +54,7 @@ class Bench:
     def _tell(what: str, found: str) -> None:
         print(f"{what:26} {found}", flush=True)
 
-    # -- writes beside etcd's
+    # -- writes, compared with etcd
 
     def rates(self) -> None:
         print(
@@ -98,7 +98,7 @@ class Bench:
     # -- the API
 
     def api(self) -> None:
-        """Unary calls and the stream, beside the echo and etcd."""
+        """Unary calls and the stream, compared with the echo server and etcd."""
         with (
             group(self.directory / "api", machine="store") as ours,
             etcd(self.directory / "api-etcd", self.client) as peer,
@@ -183,7 +183,7 @@ class Bench:
     # -- leaders
 
     def failover(self) -> None:
-        """The leader is killed under the load of 16 writers, again and again: until the next acknowledged write."""
+        """Kill the leader repeatedly under 16 writers, and measure the time until the next acknowledged write."""
         with group(self.directory / "failover") as ours:
             took = sorted(consensus_failover.kills(ours, self.options.kills))
         p50, p99 = took[len(took) // 2], took[len(took) * 99 // 100]
@@ -191,7 +191,7 @@ class Bench:
         self.figures |= {"failover_p50_s": round(p50, 3), "failover_p99_s": round(p99, 3), "failover_kills": len(took)}
 
     def calm(self) -> None:
-        """With both processors taken by others, nobody stands for election."""
+        """Check that no election starts while other processes saturate both CPUs."""
         seconds = self.options.calm_seconds
         with group(self.directory / "calm") as ours:
             elections, rate = consensus_failover.elections_under_load(ours, seconds)

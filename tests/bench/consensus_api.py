@@ -1,7 +1,7 @@
-"""Clients of the API's part of consensus.py, and the bare echo it is compared with: grpc.aio with mutual TLS.
+"""API clients for consensus.py, and the baseline: a bare grpc.aio echo server with mutual TLS.
 
-Each side is a process of its own. The echo answers the same messages with nothing behind it: what is left of its rate
-is what a durable write of three managers costs beside gRPC itself.
+Each side runs in its own process. The echo server answers the same messages without doing any work, so the difference
+in rate is the cost of a durable write on three managers beyond gRPC itself.
 
     python consensus_api.py serve PORT CERTIFICATES
     python consensus_api.py call | write ADDRESS CERTIFICATES OUTSTANDING SECONDS
@@ -43,12 +43,12 @@ async def serve(port: str, certificates: str) -> None:
 
 
 def new_config() -> pb.CreateConfigRequest:
-    """A name nobody has, and 256 bytes."""
+    """Return a request with a unique name and 256 bytes of data."""
     return pb.CreateConfigRequest(spec=types_pb2.ConfigSpec(name=secrets.token_hex(8), data=bytes(VALUE_BYTES)))
 
 
 async def call(stub: Any, outstanding: int, seconds: float) -> dict[str, float]:
-    """Make unary calls, so many at once."""
+    """Make unary calls, `outstanding` at a time."""
     took: list[float] = []
 
     async def one() -> int:
@@ -60,7 +60,7 @@ async def call(stub: Any, outstanding: int, seconds: float) -> dict[str, float]:
 
 
 async def write(stub: Any, outstanding: int, seconds: float) -> dict[str, float]:
-    """Write on one stream, each time as many as were answered."""
+    """Write on one stream, sending as many new writes as were just answered."""
     took: list[float] = []
     stream = stub.Write()
 

@@ -1,6 +1,6 @@
-"""The peer: three members of Debian's etcd on loopback with mutual TLS between them, and a client in Go.
+"""The etcd baseline: three members of Debian's etcd on loopback with mutual TLS between them, and a Go client.
 
-The client (etcd_load.go) uses etcd's own library and is compiled here; it speaks to the leader without TLS, which is
+The client (etcd_load.go) uses etcd's own library and is compiled here; it connects to the leader without TLS, which is
 in etcd's favour. Needs the Debian packages etcd-server, golang-go and golang-etcd-server-dev.
 """
 
@@ -122,7 +122,7 @@ class Etcd:
 
 
 def connections(outstanding: int) -> int:
-    """How many connections serve etcd best, tried on two cores: one for every eight writes under way."""
+    """Return the connection count at which etcd did best on two cores: one per eight outstanding writes."""
     return max(1, outstanding // 8)
 
 

@@ -1,7 +1,7 @@
-"""What becomes of a group whose leader is killed again and again, and of one whose processors others take.
+"""Measure Raft failover after repeated leader kills, and spurious elections under CPU contention.
 
-The members write by themselves, each while it leads, and say when the first write of a leadership was acknowledged
-(consensus_member.py); all read the one monotonic clock of this machine.
+Each member writes while it leads, and reports when the first write of its term was acknowledged (consensus_member.py).
+All members read this machine's monotonic clock.
 """
 
 import subprocess
@@ -23,7 +23,7 @@ def kills(ours: Group, count: int) -> list[float]:
 
 
 def elections_under_load(ours: Group, seconds: float) -> tuple[int, float]:
-    """Return how many elections there were, and writes a second, while two others take all the processor they get."""
+    """Return the number of elections and the writes per second, while two busy processes compete for the CPU."""
     takers = [subprocess.Popen([sys.executable, "-c", "while True: pass"]) for _ in range(2)]
     try:
         leader = ours.leader()
@@ -38,7 +38,7 @@ def elections_under_load(ours: Group, seconds: float) -> tuple[int, float]:
 
 
 def _fail_over(ours: Group) -> float:
-    """Kill the leader; return the seconds until a write is acknowledged by the next one, with the dead one back."""
+    """Kill the leader and restart it; return the seconds until the next leader acknowledges a write."""
     leader = _next_leader(ours)
     time.sleep(LEADS_SECONDS)
     at = time.monotonic()
@@ -60,7 +60,7 @@ def _fail_over(ours: Group) -> float:
 
 
 def _next_leader(ours: Group) -> Process:
-    """Return who acknowledged writes last, once all three take part again."""
+    """Return the member that acknowledged writes last, once all three participate again."""
     if ours.leading is None:
         end = time.monotonic() + 30
         while time.monotonic() < end and ours.leading is None:

@@ -1,6 +1,6 @@
-"""Three members of a measured consensus group, each its own process on loopback: start, ask, pause, kill, start again.
+"""Control a benchmark Raft group of three processes on loopback: start, query, pause, kill and restart them.
 
-What a member does: consensus_member.py.
+The member process itself is in consensus_member.py.
 """
 
 import json
@@ -67,7 +67,7 @@ class Process:
 
     @property
     def cpu_seconds(self) -> float:
-        """What the process has used of the processors so far."""
+        """The CPU time that the process has used so far."""
         fields = Path(f"/proc/{self._process.pid}/stat").read_text().rpartition(")")[2].split()
         return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
 
@@ -88,7 +88,7 @@ class Group:
         self.certificates = CertificateMaker()
         self.directory = directory
         self.leading: Process | None = None
-        """Who leads, where a bench learns it by its answers."""
+        """The current leader, if a benchmark has learned it from the members' responses."""
         self.processes = [
             Process(
                 {
@@ -119,7 +119,7 @@ class Group:
             leader.ask("admit", member=other.options)
 
     def leader(self) -> Process:
-        """Return the member that leads, as soon as one does and has for a second: none is about to be deposed then."""
+        """Return the leader once it has led for a second, so that it is not about to be deposed."""
         end = time.monotonic() + WAIT_SECONDS
         held: tuple[Process | None, int] = (None, 0)
         since = 0.0

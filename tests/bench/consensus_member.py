@@ -45,18 +45,18 @@ KEY_BYTES = 16
 VALUE_AT = 1 + KEY_BYTES
 PIECE_BYTES = 64 * 1024
 NAMES = [b"%016d" % (number % KEYS) for number in range(2 * KEYS)]
-"""The keys, twice over: any run of them can be cut out."""
+"""The keys, repeated twice so that any run of them is one slice."""
 
 BEAT_SECONDS = 0.005
 
 SAMPLE_MAX = 50_000
-"""Of how many writes, evenly spread over a run, the percentiles are taken: to sort them takes some 10 ms."""
+"""The number of writes, spread evenly over a run, sampled for percentiles. Sorting them takes about 10 ms."""
 
 
 class Map:
     """A state machine like etcd's: each payload puts up to 255 values of equal size under keys of 16 bytes.
 
-    It says how many, then has each key with its value. To put one costs next to nothing, or it would be measured, too.
+    A payload holds the count, then each key with its value. A put must be almost free, or it would skew the result.
     """
 
     def __init__(self) -> None:
@@ -98,7 +98,7 @@ class Map:
 
 
 def put(number: int, value: bytes, *, changes: int = 1) -> bytes:
-    """Return a payload that puts `value` under as many keys; `number` says under which."""
+    """Return a payload that puts `value` under `changes` keys, which `number` selects."""
     if changes == 1:
         return b"\1" + NAMES[number % KEYS] + value
     first = number * changes % KEYS
@@ -106,7 +106,7 @@ def put(number: int, value: bytes, *, changes: int = 1) -> bytes:
 
 
 class Writing:
-    """What writes of one kind go through: `once` commits one and returns when it is durable and applied."""
+    """The target of one kind of write: `once` commits a write and returns when it is durable and applied."""
 
     def __init__(self, engine: RaftEngine, store: Store | None, *, objects: int = KEYS) -> None:
         """`objects`, a multiple of `KEYS`, is how many there are in the store for writes to update."""
@@ -116,7 +116,7 @@ class Writing:
         self._store = store
 
     async def prepare(self, *, value_bytes: int, changes: int) -> None:
-        """Have the objects there that writes to the store update."""
+        """Create the objects that writes to the store will update."""
         if self._store is not None and self._writer is not None and not self._store.view.count("config"):
             for first in range(0, self._objects, KEYS):
                 configs = [self._config(number, bytes(value_bytes)) for number in range(first, first + KEYS)]
@@ -144,7 +144,7 @@ class Writing:
 async def load(writing: Writing, *, outstanding: int, value_bytes: int, changes: int, seconds: float) -> dict[str, Any]:
     """Write with `outstanding` writers for a while; return how many were committed and how long each took."""
     await writing.prepare(value_bytes=value_bytes, changes=changes)
-    # No list: to free the millions of objects of a long run would hold the loop as well.
+    # Not a list: freeing the millions of objects of a long run would block the event loop too.
     took = array("d")
     began = time.perf_counter()
     end = began + seconds
@@ -163,7 +163,7 @@ async def load(writing: Writing, *, outstanding: int, value_bytes: int, changes:
         for number in range(outstanding):
             group.create_task(write(number))
     elapsed = time.perf_counter() - began
-    # To sort them all would hold the loop, and the leader's heartbeats, for longer than followers wait for one.
+    # Sorting them all would block the event loop, and the leader's heartbeats, beyond the election timeout.
     sample = sorted(took[:: len(took) // SAMPLE_MAX + 1])
     return {
         "rate": len(took) / elapsed,
@@ -188,7 +188,7 @@ async def fill(engine: RaftEngine, *, entries: int, value_bytes: int, outstandin
 
 
 async def take_over(engine: RaftEngine, *, writers: int) -> None:
-    """Write whenever this member leads, for ever; say when the first write of each leadership was acknowledged."""
+    """Write whenever this member leads, forever; report when the first write of each term was acknowledged."""
 
     async def write(number: int) -> None:
         told_term = 0
@@ -213,7 +213,7 @@ def say(answer: dict[str, Any]) -> None:
 
 
 class Watch:
-    """Remembers the longest pause of this process's loop, and the longest step of its member."""
+    """Records the longest stall of this process's event loop, and the longest Raft step of its member."""
 
     def __init__(self, engine: RaftEngine) -> None:
         self._pause = self._step = 0.0
@@ -224,7 +224,7 @@ class Watch:
         self._beat()
 
     def take(self) -> dict[str, float]:
-        """Return the longest ones since it was asked last."""
+        """Return the maxima since the previous call."""
         found = {"pause_ms": self._pause * 1000, "step_ms": self._step * 1000}
         self._pause = self._step = 0.0
         return found
@@ -242,7 +242,7 @@ class Watch:
 
 
 class HeldPace(Pace):
-    """Lets a snapshot that is under way stand still for a while."""
+    """Lets the benchmark pause a snapshot in progress."""
 
     going = threading.Event()
 
@@ -299,7 +299,7 @@ class MemberProcess:
         server = build_server(gate, [lambda s: control_pb2_grpc.add_ControlServicer_to_server(control, s)])
         add_secure_port(server, self._member.api_addr, server_credentials(certificates))
         await server.start()
-        # A server that nobody holds is stopped.
+        # An unreferenced server is stopped.
         self._server = server
 
     async def _answer(self, asked: dict[str, Any]) -> None:
@@ -322,7 +322,7 @@ class MemberProcess:
                         await asyncio.sleep(0.002)
                     say({"index": engine.applied_index})
                 case "snapshot":
-                    # Begins one; "watch" says when it is written.
+                    # Starts a snapshot; "watch" reports when it is written.
                     engine._snapshots.job._new_pace = HeldPace
                     engine._snapshots.want()
                     engine._step.wake()

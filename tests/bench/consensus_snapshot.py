@@ -1,8 +1,8 @@
-"""What a snapshot of 100,000 objects of 1 KiB costs a leader that goes on serving writes.
+"""Measure what a snapshot of 100,000 objects of 1 KiB costs a leader that keeps serving writes.
 
-Three managers' stores hold the objects, and 16 writers update them at the leader. While a snapshot is under way it
-stands still and goes on in turns of a second: one after the other, runs without and with one differ by what the machine
-does besides, far more than by the snapshot.
+Three managers' stores hold the objects, and 16 writers update them at the leader. The snapshot is paused and resumed in
+alternating seconds, because separate runs with and without a snapshot differ far more by the machine's other load than
+by the snapshot.
 """
 
 import statistics
@@ -15,7 +15,7 @@ LOAD = {"outstanding": 16, "value_bytes": 1024, "changes": 1, "objects": OBJECTS
 
 
 def cost(group: Group, snapshots: int) -> dict[str, float]:
-    """Return the rate that is kept, and the longest pauses of the leader's loop and steps of its consensus."""
+    """Return the share of the write rate that remains, the leader's longest loop stalls and its longest Raft steps."""
     leader = group.leader()
     # The first run creates the objects.
     _rate(leader)

@@ -1,11 +1,11 @@
-"""From `service create` to all replicas running, on a node that is a whole cluster: ours and Docker Swarm's.
+"""Benchmark the time from `service create` to all replicas running on a one-node cluster, against Docker Swarm.
 
     python tests/bench/convergence.py [--replicas 10,50] [--rounds 3] [--network]
 
-Both run the same image, already there, without published ports; with `--network` on an overlay network, where Docker's
-service has no virtual address, because that takes IPVS. Both are asked and looked at through their APIs, on connections
-that stay open: no command line is part of the times, and none takes the processors from the daemons. Rounds of the two
-alternate; the figures are medians. Prints a table, and as its last line one JSON object.
+Both run the same image, already pulled, without published ports. `--network` adds an overlay network, where Docker's
+service has no virtual IP, because that needs IPVS. Both are driven and observed through their APIs on persistent
+connections, so no CLI adds to the times or takes CPU from the daemons. Rounds of the two alternate; the figures are
+medians. Prints a table, and as its last line one JSON object.
 """
 
 import argparse

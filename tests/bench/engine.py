@@ -1,11 +1,11 @@
-"""Docker's client against our engine and against Debian's dockerd, in turns, each on its default bridge.
+"""Benchmark Docker's CLI against our engine and against Debian's dockerd, alternating, each on its default bridge.
 
     python tests/bench/engine.py [--rounds 5] [--containers 500] [--log-mb 50]
 
-Two hosts of one lab; the same client, run on the host itself. A ratio is our time over dockerd's, both medians, with
-the client's own start in both. Prints a table, and as its last line one JSON object; its `ps500_floor` is the
-ratio with a server that does nothing. `engine_mib` is taken when all that is done and the engine has rested for some
-seconds, `engine_mib_at_work` right after the last list. Needs root.
+Uses two hosts of one lab and the same client, run on the host itself. A ratio is our median time over dockerd's; both
+include the client's startup. Prints a table, and as its last line one JSON object; its `ps500_floor` is the ratio with
+a server that does nothing. `engine_mib` is measured at the end, after the engine has idled for some seconds, and
+`engine_mib_at_work` right after the last list. Needs root.
 """
 
 import argparse
@@ -61,7 +61,7 @@ with socket.socket(socket.AF_UNIX) as listener:
                         answers[request] = real.makefile("rb").read()
                 client.sendall(answers[request])
 """
-"""A server that does nothing: it asks the engine once, and has the answer ready from then on."""
+"""A server that does no work: it queries the engine once and replays the cached response."""
 
 
 def docker(host: LabHost, *words: str) -> str:
@@ -77,7 +77,9 @@ def timed(
 
 
 def compare(what: str, hosts: Sequence[LabHost], rounds: int, measure: Callable[[LabHost], list[float]]) -> float:
-    """Print both medians and return their ratio. A first round warms both up, and who begins alternates."""
+    """Print both medians and return their ratio. A first round warms both up, and the hosts alternate in
+    going first.
+    """
     seconds: dict[str, list[float]] = {host.name: [] for host in hosts}
     for number in range(rounds + 1):
         for host in hosts[:: 1 if number % 2 else -1]:
@@ -89,14 +91,14 @@ def compare(what: str, hosts: Sequence[LabHost], rounds: int, measure: Callable[
 
 
 def engine_mib(host: LabHost) -> float:
-    """Return its proportional set size, in which the promise for a node's daemons is counted too."""
+    """Return the engine's proportional set size, the measure that the memory budget for a node's daemons uses too."""
     pid = json.loads(inside(host, NodePaths(host.state).run / "pyswarm-engine.pid").read_text())["pid"]
     rollup = inside(host, Path(f"/proc/{pid}/smaps_rollup")).read_text()
     return round(int(rollup.partition("\nPss:")[2].split()[0]) / 1024, 1)
 
 
 def fill(host: LabHost, containers: int) -> None:
-    """Start containers that sleep. They are not measured, and go with the host."""
+    """Start sleeping containers. They are not measured, and are removed with the host."""
     script = 'count=$1; shift; seq "$count" | xargs -P 4 -I N "$@"'
     run = (*DOCKER, "run", "-d", "--name", "sleeper-N", IMAGE, "sleep", "86400")
     host.run("sh", "-c", script, "sh", str(containers), *run, timeout_seconds=PATIENCE_SECONDS)

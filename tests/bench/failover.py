@@ -1,13 +1,13 @@
-"""How soon a cluster goes on after a death, and that a blip moves nothing: on a lab of three managers, three workers.
+"""Benchmark cluster failover, and check that a blip moves no task, on a lab of three managers and three workers.
 
     python tests/bench/failover.py [--kills 10] [--blips 20]
 
-- leader: its manager is SIGKILLed while clients write through all three; measured is the time until another manager
-  acknowledges a write that was asked for after the kill. No task may be moved by it: the leader's own node lives on.
-- worker: a host with tasks loses power, or is cut off the network, in turn; measured is the time until the last of its
-  tasks runs elsewhere, as the agent that started it noted.
-- blip: all workers' agents are stopped, or cut off, in turn, for three seconds, while they are at work; counted are
-  tasks that are moved by it. A try is one blip of one worker.
+- leader: its manager is SIGKILLed while clients write through all three. Measures the time until another manager
+  acknowledges a write that was sent after the kill. No task may move: the leader's own node stays up.
+- worker: a host with tasks alternately loses power or is cut off the network. Measures the time until the last of
+  its tasks runs elsewhere, as recorded by the agent that started it.
+- blip: all workers' agents are alternately stopped or cut off for three seconds while they are busy. Counts the
+  tasks that move. A try is one blip of one worker.
 
 Prints a table, and as its last line one JSON object.
 """
@@ -47,7 +47,7 @@ WRITERS = 4
 THINK_SECONDS = 0.02
 BLIP_SECONDS = 3.0
 AFTER_BLIP_SECONDS = 3.0
-"""A node taken for dead would have its tasks replaced by then."""
+"""A node that was declared down would have its tasks replaced by then."""
 
 LOOK_SECONDS = 0.05
 PATIENCE_SECONDS = 60.0
@@ -73,7 +73,7 @@ class Bench:
         return self._controls[name]
 
     async def ask(self, call: Callable[[control_pb2_grpc.ControlStub], Awaitable[T]]) -> T:
-        """Return what the first manager to answer says."""
+        """Return the response of the first manager that answers."""
         deadline = time.monotonic() + PATIENCE_SECONDS
         while True:
             for control in self._controls.values():
@@ -89,7 +89,7 @@ class Bench:
         return {node.description.hostname: node for node in answer.nodes}
 
     async def running(self) -> dict[str, types_pb2.Task]:
-        """Return the tasks of the service that run and shall run, by id."""
+        """Return the service's tasks whose actual and desired state is running, by id."""
         answer = await self.ask(lambda c: c.ListTasks(pb.ListTasksRequest(), timeout=2.0))
         service = next(s.id for s in answer.services if s.spec.name == SERVICE)
         return {
@@ -101,7 +101,7 @@ class Bench:
         }
 
     async def until(self, look: Callable[[], Awaitable[T | None]], what: str) -> T:
-        """Look until there is something to see; there is no other way to see it from outside."""
+        """Poll until there is a result; polling is the only way to observe it from outside."""
         deadline = time.monotonic() + PATIENCE_SECONDS
         while (found := await look()) is None:
             if time.monotonic() > deadline:
@@ -126,7 +126,7 @@ class Bench:
 
 
 async def write_for_ever(bench: Bench, number: int) -> None:
-    """One client that writes through the managers in turn; what fails is not tried again."""
+    """One client that writes through the managers in turn, without retrying failures."""
     name = f"load-{number}"
     spec = types_pb2.ConfigSpec(name=name, data=b"x")
     config = await bench.ask(lambda c: c.CreateConfig(pb.CreateConfigRequest(spec=spec), timeout=5.0))
@@ -165,7 +165,7 @@ async def kill_leader(bench: Bench, config_id: str) -> tuple[float, int]:
 
 
 async def lose_worker(bench: Bench, *, is_cut_off: bool) -> float:
-    """Return the seconds until what ran on a lost worker runs elsewhere."""
+    """Return the seconds until the tasks of a lost worker run elsewhere."""
     hosts = await bench.hosts()
     before = await bench.running()
     counts = Counter(task.node_id for task in before.values())

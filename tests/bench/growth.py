@@ -1,11 +1,11 @@
-"""Whether ten times the work costs ten times as much: the exponent for every decider and parser between three sizes.
+"""Measure algorithmic complexity: the growth exponent of every decider and parser across three input sizes.
 
-Counted are steps, not seconds (tests/lib/growth.py), so a busy machine changes nothing. 1 is in proportion, 2 with the
-square; 1.11 is thirteen times the steps for ten times the work, which is the limit.
+It counts steps, not seconds (tests/lib/growth.py), so machine load does not matter. 1 is linear and 2 quadratic. The
+limit is 1.11: thirteen times the steps for ten times the work.
 
     python tests/bench/growth.py                     # all, and one line of JSON at the end
     python tests/bench/growth.py --only schedule     # those whose name contains it
-    python tests/bench/growth.py --largest 150000    # clusters of as many tasks as are promised: takes half an hour
+    python tests/bench/growth.py --largest 150000    # the largest supported number of tasks: takes half an hour
 """
 
 import argparse
@@ -21,7 +21,7 @@ from lib.parser_shapes import PARSERS, growth_of
 from lib.shapes import ALL
 
 STEPS_OF_AN_OBJECT_MAX = 3_000
-"""A decision that takes more is given up, and counts as growing with the square."""
+"""A decision that takes more steps is aborted and counts as quadratic."""
 
 
 def main() -> None:

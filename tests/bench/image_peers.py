@@ -1,11 +1,11 @@
-"""Twenty nodes need one image at once: from each other, beside twenty pulls from its registry.
+"""Benchmark peer-to-peer image distribution to twenty nodes against twenty pulls from a registry.
 
     python tests/bench/image_peers.py [--quick] [--nodes N] [--megabytes MB] [--mbit RATE]
 
-Each node is a process with the real image store, door and fetching, in a network namespace of its own, and so is the
-registry; tbf shapes each link both ways, and the bytes are those that the links have counted. Sources are dealt by the
-leader's own tree. One pull is timed, alone: the registry's link cannot bring twenty in less than twenty times the
-image's bytes, and that bound is what the nodes are compared with. Needs root.
+Each node is a process with the real image store, servicer and fetcher, in its own network namespace, and so is the
+registry. tbf shapes each link both ways, and byte counts come from the links. The leader's real distribution tree
+assigns the sources. Only one pull is timed: the registry's link must carry twenty times the image's bytes for twenty
+pulls, and the nodes are compared with that bound. Needs root.
 """
 
 import argparse
@@ -35,7 +35,7 @@ from pyswarm.proto.v1 import layers_pb2 as pb
 
 REGISTRY = "10.99.0.1:5000"
 SHARES = (0.7, 0.15, 0.1, 0.04, 0.01)
-"""Of the layers: most images are a large one and some small ones."""
+"""Layer sizes: most images have one large layer and some small ones."""
 
 
 def measure(*, nodes: int = 20, megabytes: int = 200, mbit: int = 100) -> dict[str, float]:
@@ -137,7 +137,7 @@ def _hear(process: "subprocess.Popen[str]") -> str:
 
 
 async def _machine(root: Path, address: str) -> None:
-    """Say a line when it has its namespace, when it is up, and when it has the image; hear one before the last two."""
+    """Print a line once the namespace exists, once up, and once the image is here; read one before the last two."""
 
     async def turn(said: str = "") -> str:
         print(said, flush=True)

@@ -1,15 +1,15 @@
-"""Images beside Debian's docker.io and podman: pull, push, save, and builds with and without a cache.
+"""Benchmark image pull, push, save, and cached and uncached builds against Debian's docker.io and podman.
 
-Each is the whole command as people type it, in interleaved rounds; figures are ratios of medians of the clock's time.
-The image has 240 MB in five layers, of this machine's own programs and libraries. It is pushed to a registry that has
-nothing, so that everybody has to compress it. Builds are those of Docker's command on both daemons: the cached one by
-the classic route, the other by BuildKit's. That one is timed with `pyswarm build`, too, and beside a floor: what
-dockerd takes when all of it is cached, and `cp`, `tar` and `sha256sum` for the largest layer.
+Each measurement is the whole command as a user types it, in interleaved rounds; figures are ratios of median wall
+times. The image has 240 MB in five layers, made of this machine's programs and libraries. It is pushed to an empty
+registry, so that every tool has to compress it. Builds use Docker's CLI on both daemons: the cached one with the
+classic builder, the other with BuildKit. The latter is also timed with `pyswarm build`, and compared with a floor:
+dockerd's time when everything is cached, plus `cp`, `tar` and `sha256sum` for the largest layer.
 
     python tests/bench/images.py            # at most eight minutes; the table, and one line of JSON at the end
     python tests/bench/images.py --quick    # a minute: one round, a tenth of the image
 
-Needs root, and the packages of `make test-prerequisites`. Everything made is removed again.
+Needs root, and the packages of `make test-prerequisites`. Everything it creates is removed again.
 """
 
 import argparse
@@ -61,14 +61,14 @@ _BY_HAND = Tool("by hand", ["sh", "-ec", 'cp -a "$0" "$1"; tar -cC "$1" . | sha2
 
 
 class Times:
-    """Seconds of the clock and of the processor (the command's and its daemon's), by (what, whose)."""
+    """Wall and CPU seconds (of the command and its daemon), by (operation, tool)."""
 
     def __init__(self) -> None:
         self.clock = defaultdict[tuple[str, str], list[float]](list)
         self.processor = defaultdict[tuple[str, str], list[float]](list)
 
     def take(self, what: str, tool: Tool, *words: str | Path, **environment: str) -> None:
-        os.sync()  # nobody is to wait for what another has written
+        os.sync()  # no tool should wait for another's dirty pages
         began, used = time.perf_counter(), _processor_seconds(tool)
         tool(*words, **environment)
         key = what, "pyswarm" if tool.name == "docker on ours" else tool.name
@@ -107,7 +107,7 @@ def _layers(megabytes: list[float]) -> Iterator[bytes]:
 
 
 def _prepare(makers: Makers, share: float) -> Path:
-    """Give the registry the image, and everybody the base and the cache of the builds; return their context."""
+    """Give the registry the image, and every tool the base image and build cache; return the build context."""
     file, skopeo = makers.folder / "image.tar", makers.skopeo
     # skopeo compresses the layers.
     image = make_image(*_layers([size * share for size in LAYERS_MB]), compression="plain")

@@ -1,10 +1,10 @@
-"""How fast a task's log comes from another node, and what that takes of memory, at two sizes.
+"""Benchmark the speed and memory use of reading a task's log from another node, at two sizes.
 
     python tests/bench/logs.py [--mb 100]
 
-A lab of one manager and one worker; the task writes lines of 100 bytes on the worker, `pyswarm service logs` reads them
-on the manager: all, the same as a tail, and what is told first of it. Prints a table, and as its last line one JSON
-object. Needs root.
+Uses a lab of one manager and one worker. The task writes lines of 100 bytes on the worker, and `pyswarm service logs`
+reads them on the manager: in full, the same amount as a tail, and the time to the first output. Prints a table, and as
+its last line one JSON object. Needs root.
 """
 
 import argparse
@@ -49,7 +49,7 @@ print(int(peak) / 1024, sum(map(int, ticks)) / os.sysconf("SC_CLK_TCK"))
 
 
 def usage(host: LabHost, daemon: str) -> tuple[float, float]:
-    """Return the most MB of memory that a daemon of a host ever had, and the seconds of processor time it has used."""
+    """Return the peak memory in MB and the CPU seconds of a daemon on a host."""
     peak, cpu = host.run(sys.executable, "-c", USAGE, daemon).stdout.split()
     return float(peak), float(cpu)
 

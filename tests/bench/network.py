@@ -1,10 +1,10 @@
-"""What networks cost, beside the overlay of Docker Swarm as Debian ships it: two nodes of each, on one switch.
+"""Benchmark overlay networks against Debian's Docker Swarm: two nodes of each, on one switch.
 
     python tests/bench/network.py [--rounds 5] [--only packets names …]
 
-Both run the same program (tests/lib/talker.c). A request's cost is processor time, the client's and the server's
-together: the kernel charges its work on a packet to the sender, and other load hardly disturbs that. They take turns,
-and each ratio is the median of those pairs. Prints a table, and as its last line one JSON object.
+Both run the same program (tests/lib/talker.c). A request's cost is the CPU time of client and server together: the
+kernel charges its work on a packet to the sender, and other load hardly disturbs that. The two sides alternate, and
+each ratio is the median over those pairs. Prints a table, and as its last line one JSON object.
 """
 
 import argparse
@@ -36,22 +36,22 @@ from pyswarm.deploy.lab.machine import LabHost
 
 HOSTS = ("m1", "w1")
 REQUESTS = {"keep": 4_000, "new": 600}
-"""In a turn: on one connection, and with a connection each."""
+"""Requests per run: on one connection, and with a connection each."""
 PAIRS_A_ROUND = 5
-"""Many short turns: the speed of a shared machine drifts within seconds."""
+"""Many short runs: the speed of a shared machine drifts within seconds."""
 
 DAEMONS = " -m pyswarm[.]|spawner/main.py"
 
 REST_SECONDS = 10
-"""After so long without work, daemons have given back what they have freed."""
+"""After this idle time, daemons have returned freed memory to the system."""
 
 NAME_ROUNDS = 20
 NAME_SECONDS_MAX = 15
 KILLS = 10
-"""pyswarmd waits ever longer, up to 5 s, before it starts a worker that keeps ending."""
+"""pyswarmd backs off, up to 5 s, before it restarts a worker that keeps exiting."""
 
 Until = Callable[[int], float]
-"""Waits until a name has so many addresses, and returns since when (seconds since the epoch)."""
+"""Waits until a name has the given number of addresses, and returns since when (seconds since the epoch)."""
 
 
 class Ours:
@@ -101,7 +101,7 @@ class Bench:
         print(f"{key:32} {value:9.3f}  {aim:10} {detail}", flush=True)
 
     def _ratio(self, key: str, one: Sequence[str], other: Sequence[str], aim: str) -> float:
-        """Run two clients in turn, and tell how the figure of the first compares with that of the second."""
+        """Run two clients alternately, and report the ratio of the first one's figure to the second's."""
         pairs = [(talker.said(one), talker.said(other)) for _ in range(PAIRS_A_ROUND * self._rounds)]
         unit = next(each for each in ("cpu_us", "p50_us", "gbit_s") if each in pairs[0][0])
         low, ratio, high = statistics.quantiles(first[unit] / second[unit] for first, second in pairs)
@@ -148,7 +148,7 @@ class Bench:
         sides = (self.ours, self.peer)
         self._ratio("n7_lookup_vs_docker", *(s.inside("client", 0, "lookup", "far", "1000") for s in sides), "<= 1.5")
         came, went = [], []
-        # One task stays: Docker passes questions for a name that it lacks on to servers that never answer here.
+        # One task stays: Docker forwards queries for unknown names to upstream servers, which never answer here.
         self.ours.create("comer", 1)
         stays = self.ours.tasks.one_of("comer").id
         with _watching(self.ours.inside("client", 0, "watch", "tasks.comer")) as until:

@@ -1,9 +1,9 @@
-"""What it costs a node more to give a container a place on a network than its link to the gateway alone (N8).
+"""Benchmark the extra cost of attaching a container to a network, beyond its link to the gateway (N8).
 
     python tests/bench/network_joining.py
 
-The node is a network namespace, and its containers are namespaces without a process. Counted is the processor time of
-the worker's part, the kernel's work for it included. Prints one JSON object. Needs root.
+The node is a network namespace, and its containers are namespaces without a process. Measures the CPU time of the
+worker's part, including the kernel's work for it. Prints one JSON object. Needs root.
 """
 
 import asyncio
@@ -37,7 +37,7 @@ NETWORK = NetworkSettings("bench", "10.0.0.0/20", "10.0.0.1")
 
 def joining_ms() -> tuple[float, float]:
     """Return the medians for a container on a network, and for one on none."""
-    # There is no pyswarmd to start a name server, which it does once.
+    # There is no pyswarmd here to start the DNS server, which happens only once.
     supervisor = patch.object(demand, "tell_supervisor", return_value={"ok": True})
     with tempfile.TemporaryDirectory() as directory, supervisor:
         machine = Machine(Path(directory) / "machine")

@@ -1,16 +1,16 @@
-"""What it costs the leader to tell thousands of nodes of their networks: memory (N9) and processor time (N10).
+"""Benchmark the leader's cost of sending network updates to thousands of nodes: memory (N9) and CPU time (N10).
 
     python tests/bench/network_news.py                  # 5,000 nodes, 100,000 endpoints, 50 nodes a network
     python tests/bench/network_news.py --agents 500 --endpoints 10000
 
-The store and the dispatcher are the real ones, with a session for each node; agents send the receipts that are asked
-for. There are no connections: each message is encoded, and dropped. So gRPC's work on a message is not in the figures;
-the last line says how many messages there are, and `tests/bench/scale.py --networks` has the real protocol.
+The store and the dispatcher are the real ones, with a session for each node; agents send the requested receipts. There
+are no connections: each message is encoded and dropped, so the figures exclude gRPC's work. The last line gives the
+number of messages, and `tests/bench/scale.py --networks` uses the real protocol.
 
-Memory is what Python has allocated more for a cluster whose tasks are on networks than for one whose tasks are not: in
-the store and in the dispatcher's table; and at the peak, just after all sessions were opened, also for the whole views
-that it keeps encoded. Processor time is counted while tasks are told to stop, end, are placed and run, on a virtual
-clock and with the writes to the store included; heartbeats are left out. The last line is one JSON object.
+Memory is the extra that Python allocates for a cluster whose tasks are on networks over one whose tasks are not: in the
+store and in the dispatcher's table; and at the peak, just after all sessions were opened, also for the cached encoded
+full views. CPU time is measured while tasks are asked to stop, end, are placed and run, on a virtual clock and
+including the writes to the store; heartbeats are excluded. The last line is one JSON object.
 """
 
 import argparse
@@ -61,7 +61,7 @@ class Size:
 
 
 class Agents:
-    """All of them: they count what they are told."""
+    """All simulated agents. They count the messages that they receive."""
 
     def __init__(self, leader: Leader) -> None:
         self.messages = self.bytes = self.receipts = 0
@@ -101,7 +101,7 @@ def objects_of(size: Size, *, has_networks: bool) -> Iterator[Object]:
 
 
 async def allocated_mb(size: Size, *, has_networks: bool) -> tuple[float, float]:
-    """Return what a leader holds when all its nodes have just been told everything, and a while later."""
+    """Return the leader's memory just after all nodes have received their full views, and a while later."""
     gc.collect()
     tracemalloc.start()
     try:
@@ -118,7 +118,7 @@ async def allocated_mb(size: Size, *, has_networks: bool) -> tuple[float, float]
 
 
 def lives(tasks: list[Task], rng: random.Random) -> Iterator[Task]:
-    """Yield changes that nodes hear of: one task after the other stops and ends, and another takes its place."""
+    """Yield changes that are sent to nodes: one task after the other stops and ends, and another replaces it."""
     for task in rng.sample(tasks, len(tasks)):
         stopped = replace(task, desired_state=TaskState.SHUTDOWN)
         yield stopped

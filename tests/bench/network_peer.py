@@ -1,4 +1,4 @@
-"""Two nodes of Docker Swarm on this machine, with an overlay network: what `network.py` measures ours beside."""
+"""The baseline for `network.py`: two Docker Swarm nodes on this machine, with an overlay network."""
 
 import os
 from contextlib import ExitStack
@@ -13,7 +13,7 @@ IMAGE = "talker:1"
 
 
 class Peer:
-    """Services are in dnsrr mode: virtual addresses take IPVS, which not every kernel has."""
+    """Services are in dnsrr mode: virtual IPs need IPVS, which not every kernel has."""
 
     def __init__(self, stack: ExitStack, folder: Path, switch: Switch) -> None:
         self._nodes: list[DockerSwarm] = []

@@ -1,10 +1,10 @@
-"""How long one backend's change takes on a node that has 1,000 services of 10 backends each.
+"""Benchmark one backend change in the load balancer rules of a node with 1,000 services of 10 backends each.
 
     python tests/bench/network_rules.py
 
-The node is a network namespace. Timed is the way from the managers' message, decoded, through the views until the
-kernel has taken the change. Beside it: rules alone, with a chain and a map for each service, as kube-proxy has them.
-Prints one JSON object. Needs root.
+The node is a network namespace. The time runs from the managers' decoded message, through the views, until the kernel
+has applied the change. The baseline is rules alone, with a chain and a map for each service, as in kube-proxy. Prints
+one JSON object. Needs root.
 """
 
 import json
@@ -59,7 +59,7 @@ async def _seconds(node: Node, news: list[NetworkNews]) -> list[float]:
 
 
 def change_of_a_chain_ms() -> float:
-    """Return the median of the times in which one service's chain is written anew."""
+    """Return the median time to rewrite one service's chain."""
     with tempfile.TemporaryDirectory() as directory:
         pin = Path(directory, "peer")
         try:

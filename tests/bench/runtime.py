@@ -1,15 +1,15 @@
-"""Our runtime beside crun, runc, podman and docker: how long a container that does nothing lives, and what one costs.
+"""Benchmark our container runtime against crun, runc, podman and docker: lifecycle time and cost per container.
 
-A life is create, start, wait and delete of busybox's `true` with seccomp, namespaces of its own and limits: one `run`
-of each, ours through the gRPC service, with an overlay and a log, the command lines' on a plain directory.
-All are measured in interleaved rounds, so that a busy machine is unfair to everybody alike; figures are medians, and
-ratios those of medians of the same rounds.
+A lifecycle is create, start, wait and delete of busybox's `true` with seccomp, its own namespaces and limits: one `run`
+of each. Ours goes through the gRPC service, with an overlay and a log; the CLI runtimes use a plain directory. Rounds
+are interleaved, so that machine load affects all alike; figures are medians, and ratios compare medians of the same
+rounds.
 
     python tests/bench/runtime.py            # about three minutes; the table, and one line of JSON at the end
     python tests/bench/runtime.py --quick    # half a minute: few rounds, no podman and docker
     python tests/bench/runtime.py --only starts crowds    # parts of it
 
-Needs root, and the packages of `make test-prerequisites`. Everything made is removed again.
+Needs root, and the packages of `make test-prerequisites`. Everything it creates is removed again.
 """
 
 import argparse
@@ -154,7 +154,7 @@ async def whole_lives(ours: Ours, in_python: Ours, peers: Sequence[oci_peers.Pee
 
 
 async def bursts(ours: Ours, peers: Sequence[oci_peers.Peer], effort: Effort) -> dict[str, float]:
-    """Return containers per second, by runtime, with 32 lives going on at any time."""
+    """Return containers per second, by runtime, with 32 lifecycles in flight at any time."""
     seconds: dict[str, float] = {}
     counts: dict[str, int] = {}
 
@@ -202,7 +202,9 @@ async def starts_of_created(ours: Ours, peers: Sequence[oci_peers.Peer], effort:
 
 
 async def in_a_crowd(ours: Ours, effort: Effort) -> tuple[Times, dict[str, float]]:
-    """Time create and start while others run, and weigh what each running container adds to our processes."""
+    """Time create and start while others run, and measure the memory that each running container adds to
+    our processes.
+    """
     times, figures = Times(), {}
     await _launches(ours, effort.starts, times, "0")
     empty = memory_kib(ours.pids())

@@ -1,14 +1,14 @@
-"""How fast waiting tasks are placed: the shape of SwarmKit's scheduler benchmark (manager/scheduler/scheduler_test.go).
+"""Benchmark the scheduler with the shapes of SwarmKit's benchmark (manager/scheduler/scheduler_test.go).
 
-N nodes that are ready and T services of one task each, all waiting. Timed is everything from the first decision to the
-moment a watcher of the store has seen the last task assigned: deciding, encoding, the store's checks and indexes, and
-telling the watcher. Consensus is the in-memory group of one, as SwarmKit's benchmark has an in-memory store.
+There are N ready nodes and T services of one pending task each. The time runs from the first decision until a store
+watcher has seen the last task assigned: deciding, encoding, the store's checks and indexes, and notifying the watcher.
+Consensus is the in-memory group of one, as SwarmKit's benchmark has an in-memory store.
 
     python tests/bench/scheduler.py            # the table, and one line of JSON at the end
     python tests/bench/scheduler.py --quick    # the small shapes only
 
-Every shape runs in a process of its own, several times; the figures are medians. On a machine that does other work the
-seconds of a processor say more than those on the clock.
+Every shape runs several times, each in its own process; the figures are medians. On a busy machine, CPU time is more
+meaningful than wall time.
 """
 
 import argparse
@@ -60,7 +60,7 @@ SHAPES = (
     Shape("p3_100k_nodes_100k_tasks_s", 100_000, 100_000, False, 1, None, "not within 7 minutes"),
     Shape("p3_100k_nodes_1m_tasks_s", 100_000, 1_000_000, False, 1, 120.0),
 )
-"""What SwarmKit's Go code took on a machine like this one stands beside ours (its own benchmark, same shapes)."""
+"""Includes the times of SwarmKit's Go code on a similar machine (its own benchmark, same shapes)."""
 
 QUICK = 3
 """How many shapes `--quick` runs."""
@@ -72,7 +72,7 @@ async def _load(writer: Writer, changes: list[Change]) -> None:
 
 
 async def _fill(writer: Writer, nodes: int, tasks: int, is_constrained: bool) -> None:
-    # As a cluster is that is not being upgraded: until then every write is searched for what is new.
+    # Like a cluster that is not being upgraded: during an upgrade, every write is scanned for new features.
     await _load(writer, [Create(replace(a_cluster(version=0), format=FORMAT))])
     # A third of the nodes has what a quarter of the tasks needs.
     labels = [{"fast": "yes"} if n % 3 == 0 else {} for n in range(nodes)]
@@ -88,11 +88,11 @@ async def _fill(writer: Writer, nodes: int, tasks: int, is_constrained: bool) ->
 
 
 async def _run(nodes: int, tasks: int, is_constrained: bool) -> tuple[float, float]:
-    """Return the seconds from the first decision to the last task seen assigned, and what they held of a processor."""
+    """Return the wall and CPU seconds from the first decision until the last task is seen assigned."""
     store = Store()
     writer = Writer(SingleNodeConsensus(store), store, clock=SYSTEM_CLOCK, entropy=SYSTEM_ENTROPY)
     await _fill(writer, nodes, tasks, is_constrained)
-    # What filling the store left to be done: its fingerprints, and its garbage.
+    # Work deferred from filling the store: its fingerprints and its garbage.
     store.digest()
     gc.collect()
     set_up_collector()

@@ -75,7 +75,7 @@ def _part(options: argparse.Namespace) -> dict[str, float | str]:
 
 
 def _task(n: int) -> Task:
-    """Return a task that has been assigned: ids of the usual 25 characters."""
+    """Return an assigned task, with ids of the standard 25 characters."""
     return Task(
         id=f"t{n:024d}",
         created_at=1_700_000_000.0 + n,

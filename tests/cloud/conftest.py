@@ -1,4 +1,4 @@
-"""What the tests with machines share. It is made before any of them enters a network that leads nowhere."""
+"""Shared fixtures of the cloud tests. They are built before any test enters an isolated network."""
 
 import sys
 from pathlib import Path

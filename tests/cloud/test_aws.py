@@ -1,4 +1,4 @@
-"""The whole way on AWS: `pyswarm deploy`, the template, moto, and a real machine for each instance."""
+"""End-to-end test on AWS: `pyswarm deploy`, the template, moto, and a real machine for each instance."""
 
 import os
 from collections import Counter
@@ -22,7 +22,7 @@ def ready(administrator: Administrator) -> Counter[str]:
 
 
 def what_is_there(aws: AwsMock) -> dict[str, list[object]]:
-    """Asked of moto itself, whatever `down` believes."""
+    """Query moto directly, independent of what `down` reports."""
     ec2 = aws.client("ec2")
     return {
         "machines": list(aws.machines()),

@@ -1,4 +1,4 @@
-"""Real daemons on hosts made of namespaces, each living as a cloud's machine: the fates that take machines too long."""
+"""Real daemons on namespace hosts that act as cloud instances: scenarios that would take too long on real machines."""
 
 import json
 import os
@@ -91,7 +91,7 @@ def test_a_cluster_forms_itself_and_outlives_its_machines(cloud: Cloud) -> None:
     cloud.await_nodes("m2", "m3", "m4")
     until("m1 is removed", lambda: len(cloud.lab.nodes()) == 3)
 
-    # Both come back after all, and join with tokens that somebody has rotated meanwhile.
+    # Both come back after all, and join with tokens that were rotated meanwhile.
     cloud.lab.manager_command("join-token", "--rotate", "worker")
     cloud.start("w1", "m1")
     cloud.await_nodes("m1", "m2", "m3", "m4", "w1")

@@ -41,14 +41,14 @@ def containers(machines: SshMachines) -> dict[str, list[str]]:
 
 
 def as_it_is(machines: SshMachines, name: str) -> object:
-    """Of a machine where nothing of ours runs."""
+    """Return the state of a machine on which nothing of pyswarm runs."""
     machine = machines[name]
     until(f"no process of ours on {name}", lambda: not processes(machine, "/opt/pyswarm"))
     return files_of_ours(machine), machine.check("cat", CONFIG), machine.network()
 
 
 def interrupt(machines: SshMachines, *words: str | Path, at: str) -> None:
-    """Press Ctrl-C as soon as the command has said that."""
+    """Press Ctrl-C as soon as the command has printed `at`."""
     with subprocess.Popen(machines.command(*words), stderr=subprocess.PIPE, text=True, process_group=0) as command:
         assert command.stderr is not None
         assert any(at in line for line in command.stderr)

@@ -20,14 +20,14 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
 def lab_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     if os.geteuid() != 0:
         pytest.skip("needs root: makes namespaces, mounts and cgroups")
-    # Its cgroups are called after it, and sessions run side by side.
+    # Its cgroups are named after it, and several test runs may be active at once.
     with running_lab(f"e{os.getpid():x}", managers=3, workers=2, labs=tmp_path_factory.mktemp("l")) as lab:
         yield Cluster(lab)
 
 
 @pytest.fixture
 def cluster(lab_cluster: Cluster) -> Iterator[Cluster]:
-    """The lab with every host up and connected, as the test before has left it, or else as it is made now."""
+    """The lab with every host up and connected: as the previous test left it, or else newly created."""
     if not lab_cluster.has_recovered:
         lab_cluster.recover()
     yield lab_cluster

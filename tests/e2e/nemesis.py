@@ -1,11 +1,11 @@
-"""`make nemesis`: many rounds of faults against real managers, in chunks of a fresh cluster each.
+"""`make nemesis`: inject many rounds of faults into real managers, in chunks that each use a fresh cluster.
 
     python tests/e2e/nemesis.py --rounds 1000 --managers 3 --jobs 4 --seed 1
     python tests/e2e/nemesis.py --gray --rounds 17        # half-broken nodes instead: tests/lib/gray
 
-A round is mostly waiting, so `--jobs` labs go on side by side, each in a process of its own. Prints a report for each
-chunk and one JSON object with the totals at the end; exits with 1 when a history is not linearizable, after saving it
-and printing the command that repeats its plan.
+A round is mostly waiting, so `--jobs` labs run in parallel, each in its own process. Prints a report for each chunk and
+one JSON object with the totals at the end. Exits with 1 when a history is not linearizable, after saving it and
+printing the command that repeats its plan.
 """
 
 import argparse
@@ -67,7 +67,9 @@ def main() -> int:
 
 
 def _arguments() -> argparse.Namespace:
-    parser = argparse.ArgumentParser(description="faults against real managers, with their histories judged")
+    parser = argparse.ArgumentParser(
+        description="inject faults into real managers and check that their histories are linearizable"
+    )
     parser.add_argument("--gray", action="store_true", help="half-broken nodes, checked against promise P11")
     parser.add_argument("--rounds", type=int, default=100)
     parser.add_argument("--managers", type=int, default=3, choices=(3, 5, 7))
@@ -84,7 +86,7 @@ def _arguments() -> argparse.Namespace:
 
 
 Outcome = NemesisReport | str
-"""A chunk's report, or why it failed, with what repeats it."""
+"""A chunk's report, or why it failed and the command that reproduces it."""
 
 
 def _chunks(arguments: argparse.Namespace) -> Iterator[Outcome]:
@@ -116,7 +118,7 @@ def _chunks(arguments: argparse.Namespace) -> Iterator[Outcome]:
 
 
 def _leave_nothing_when_terminated() -> None:
-    """SIGTERM would end this process at once, and its lab would run on."""
+    """Clean up on SIGTERM, which would otherwise end this process at once and leave its lab running."""
     signal.signal(signal.SIGTERM, lambda number, _: sys.exit(128 + number))
 
 
@@ -133,7 +135,7 @@ def _run_chunk(options: NemesisOptions, save: Path, is_verbose: bool) -> Outcome
 
 
 def _keep(directory: Path, save: Path, options: NemesisOptions) -> str:
-    """Save the history and the managers' logs of a run that failed, and say how to repeat its plan."""
+    """Save the history and the managers' logs of a failed run, and return how to repeat its plan."""
     save.mkdir(parents=True, exist_ok=True)
     for file in (*directory.glob("history-*"), *directory.glob("labs/manager-*.log")):
         (save / file.name).write_text(file.read_text())

@@ -1,4 +1,7 @@
-"""A stack gets devices, the node's processes and GPUs once a node allows and has them, and runs before that, too."""
+"""Node policy: a stack gets devices, the host's PID namespace and GPUs once a node allows and has them.
+
+The stack also runs before that.
+"""
 
 import json
 from pathlib import Path

@@ -1,4 +1,4 @@
-"""Autolocked clusters: whose machine was started needs the unlock key, a rotation is followed, a disk is no manager."""
+"""Autolock: a rebooted manager needs the unlock key, managers follow key rotation, and a copied disk is useless."""
 
 import json
 from collections.abc import Iterator
@@ -11,7 +11,7 @@ FIRST, SECOND = "w2", "w1"
 
 @pytest.fixture
 def locked(cluster: Cluster) -> Iterator[Cluster]:
-    """Two of the lab's machines apart from the others, in no cluster; workers of the lab's cluster again afterwards."""
+    """Two lab machines taken out of the cluster. They rejoin the lab's cluster as workers afterwards."""
     left = [node["ID"] for node in cluster.nodes() if node["Hostname"] in (FIRST, SECOND)]
     for name in (FIRST, SECOND):
         cluster.lab.host(name).run("pyswarm", "leave", timeout_seconds=60)
@@ -21,13 +21,13 @@ def locked(cluster: Cluster) -> Iterator[Cluster]:
         host = cluster.lab.host(name)
         host.run("pyswarm", "leave", "--force", check=False, timeout_seconds=60)
         host.run("pyswarm", "join", "--token", token, f"{cluster.lab.host('m1').address}:2377", timeout_seconds=60)
-    # By id, whatever the managers think of them by now: their names are those of the new nodes, too.
+    # Remove by id, whatever their state is by now: the new nodes have the same names.
     for node_id in left:
         cluster.pyswarm("node", "rm", "--force", node_id, on="m1")
 
 
 def restarted(cluster: Cluster, name: str) -> None:
-    """Pull the plug, boot, and wait until the manager there says that it is locked."""
+    """Cut the power, boot, and wait until the manager reports that it is locked."""
     cluster.lab.kill(name)
     cluster.lab.boot(name)
     cluster.until(lambda: cluster.info(on=name)["LocalNodeState"] == "locked", f"{name} to be locked")
@@ -48,13 +48,13 @@ def test_managers_need_the_unlock_key_when_they_are_started_and_follow_its_rotat
     locked.pyswarm("join", "--token", token, f"{first.address}:2377", on=SECOND)
     assert sorted(locked.managers_of(SECOND)) == sorted([FIRST, SECOND])
 
-    # The daemon alone is started again by pyswarmd, which holds the key.
+    # pyswarmd holds the key, so it can restart the daemon alone.
     before = daemon_pid(second, "pyswarm-manager")
     second.run("kill", "-9", str(before))
     locked.until(lambda: daemon_pid(second, "pyswarm-manager") != before, "another manager daemon")
     locked.until(lambda: len(locked.managers_of(SECOND)) == 2, "the manager to answer")
 
-    # A manager that joined was wrapped from the beginning; one that is locked says so, and takes no part.
+    # A manager that joins has its key wrapped from the start; a locked one reports that and does not participate.
     restarted(locked, SECOND)
     assert "`pyswarm unlock`" in locked.refused("node", "ls", on=SECOND)
     wrong = f"{old[:-2]}{'A' if old[-2] != 'A' else 'B'}{old[-1]}"
@@ -97,7 +97,7 @@ def test_a_locked_managers_disk_makes_nobody_a_manager_and_its_node_goes_on(turn
     cluster, key = turned_on
     other = cluster.leader()
     robbed, *_ = (name for name in cluster.managers() if name != other)
-    # The key of its certificate lay open before the lock was turned on.
+    # Its certificate's key was stored unencrypted before autolock was enabled.
     cluster.until(lambda: "certificate is renewed" in cluster.log(robbed, "pyswarm-manager"), "another certificate")
     restarted(cluster, robbed)
 
@@ -110,7 +110,7 @@ def test_a_locked_managers_disk_makes_nobody_a_manager_and_its_node_goes_on(turn
 
     cluster.until(lambda: shown()["ManagerStatus"] == "Unreachable", "the others to miss the manager")
     cluster.until(lambda: shown()["Status"] == "Ready", "its agent to go on with the others")
-    # Ends well when the task runs there.
+    # Succeeds when the task runs there.
     there = ["--constraint", f"node.hostname=={robbed}", f"{REGISTRY}/web:1"]
     cluster.pyswarm("service", "create", "--name", "there", *there, on=other)
     cluster.pyswarm("service", "rm", "there", on=other)

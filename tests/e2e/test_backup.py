@@ -1,4 +1,4 @@
-"""A backup of the running cluster, restored on a machine that has nothing."""
+"""Back up a running cluster and restore it on an empty machine."""
 
 import pytest
 from lib.cluster import SERVICE, Cluster
@@ -36,8 +36,8 @@ def test_a_backup_is_restored_with_everything_in_it_and_nothing_else_opens_it(we
     assert web.pyswarm("join-token", "-q", "worker", on=machine) == tokens
     assert web.pyswarm("secret", "ls", "--format", "{{.Name}}", on=machine).strip() == "key"
     assert SERVICE in web.pyswarm("service", "ls", "--format", "{{.Name}}", on=machine)
-    # It decides: what ran on managers that are gone is placed here.
+    # The restored manager schedules: tasks of the removed managers are placed here.
     web.until(lambda: len([r for r in web.running(on=machine) if r.host == machine]) >= 1, "tasks to run here")
-    # The cluster the backup is of has noticed nothing.
+    # The original cluster is unaffected.
     assert len(web.managers()) == 3
     web.pyswarm("secret", "rm", "key", on="m1")

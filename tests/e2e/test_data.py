@@ -1,4 +1,4 @@
-"""A service finds its data again: it waits for the node that has it, and remembers that node when it is made anew."""
+"""Volume affinity: a service waits for the node that has its data, and returns to it when it is recreated."""
 
 from pathlib import Path
 
@@ -32,7 +32,7 @@ def test_a_service_waits_for_its_data_and_finds_it_again_when_it_is_made_anew(cl
     (second,) = cluster.running("db")
     cluster.until(lambda: starts(first.host) == 2, "the second start to be written where the first one is")
 
-    # Nothing but the managers' word keeps the volume of a service that waits for a drained node.
+    # Only the managers' instruction protects the volume of a service that waits for a drained node.
     host = cluster.lab.host(first.host)
     cluster.pyswarm("node", "update", "--availability", "drain", first.host)
     cluster.until(lambda: not cluster.running("db") and not cluster.containers(host), "the node to be drained")

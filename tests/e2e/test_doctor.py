@@ -115,7 +115,7 @@ def test_a_machine_without_cgroups_modules_names_or_room_is_told_each(two: Clust
 
 
 def test_neighbours_their_ports_and_a_firewall_are_named(two: Cluster) -> None:
-    # A child that bears Docker's name, has its ports, and answers nobody.
+    # A child process that has Docker's name and ports, and never answers.
     neighbour = (
         "import os, signal, socket; open('/proc/self/comm', 'w').write('dockerd'); "
         "t = socket.create_server(('', 2378)); u = socket.socket(type=2); u.bind(('', 4789)); "

@@ -1,4 +1,4 @@
-"""Tasks that are probed: they run once well, get connections while ready, and are replaced when they fall ill."""
+"""Health checks: tasks run once healthy, get connections while ready, and are replaced when unhealthy."""
 
 import pytest
 from lib.cluster import Cluster, Replica

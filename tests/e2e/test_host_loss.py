@@ -95,7 +95,7 @@ def test_killing_every_manager_at_once_loses_no_object_and_touches_no_container(
 
 
 def test_managers_whose_machines_are_away_for_a_while_replace_no_container_of_a_worker(web: Cluster):
-    """They come back with other network cards, to which the workers' kernels do not send yet."""
+    """The managers return with new MAC addresses, which the workers' kernels have not learned yet."""
     workers = [host for host in web.up() if not host.plan.is_manager]
     containers = {host.name: web.containers(host) for host in workers}
     assert any(containers.values())
@@ -113,7 +113,7 @@ def test_managers_whose_machines_are_away_for_a_while_replace_no_container_of_a_
 
 
 def _objects(cluster: Cluster) -> dict[str, object]:
-    """What a user can see of the store, without what observation alone changes."""
+    """Return the user-visible store contents, without the fields that change by observation alone."""
     services = json.loads(cluster.pyswarm("service", "inspect", SERVICE))
     tokens = [cluster.pyswarm("join-token", "-q", role) for role in ("worker", "manager")]
     return {
@@ -145,7 +145,7 @@ def test_containers_survive_the_death_of_every_daemon_of_their_host(web: Cluster
 
 @contextmanager
 def _patient_managers(cluster: Cluster) -> Iterator[None]:
-    """Have every host's tasks stay its own however long its daemons take to start on a machine that is busy."""
+    """Keep tasks on their hosts, however long the daemons take to start on a busy machine."""
     _set_heartbeat(cluster, "30s")
     try:
         yield
@@ -156,7 +156,7 @@ def _patient_managers(cluster: Cluster) -> Iterator[None]:
 def _set_heartbeat(cluster: Cluster, period: str) -> None:
     cluster.pyswarm("update", "--dispatcher-heartbeat", period)
     before = [cluster.containers(host) for host in cluster.up()]
-    # A node hears of it in the answer to what it says next: here of a task.
+    # A node learns the period from the response to its next report, here a task status.
     everywhere = ("--mode", "global", "--update-monitor", "0s", "--stop-grace-period", "0s")
     cluster.pyswarm("service", "create", "--name", "everywhere", *everywhere, cluster.web_image("1"))
     cluster.pyswarm("service", "rm", "everywhere")

@@ -1,4 +1,4 @@
-"""A cluster that was switched off for longer than its certificates live."""
+"""A cluster that was powered off until its certificates expired."""
 
 from pathlib import Path
 

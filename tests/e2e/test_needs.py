@@ -1,4 +1,4 @@
-"""A path that no node has is named before anything starts."""
+"""`stack plan` and `stack deploy` warn of a bind source that no node has, before anything starts."""
 
 from pathlib import Path
 

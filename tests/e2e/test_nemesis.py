@@ -1,6 +1,6 @@
-"""Managers that are killed, stopped, cut off, out of disk and out of time keep every promise they make.
+"""Managers stay linearizable when they are killed, stopped, partitioned, out of disk or have skewed clocks.
 
-A bounded part of `make nemesis`, which goes on for as long as it is told (nemesis.py).
+A bounded run of `make nemesis`, which runs any number of rounds (nemesis.py).
 """
 
 import json
@@ -29,7 +29,7 @@ def test_what_clients_are_told_is_linearizable_whatever_happens_to_the_managers(
     again = f"NEMESIS_SEED={seed} repeats the plan; the history is in {directory}\n{report}"
     assert report.violation is None, f"{report.violation}\n{again}"
     assert report.unexpected == [], again
-    # It would prove nothing if nobody had been told anything, or if nothing had been broken.
+    # The run would prove nothing if no request had been answered, or if no fault had been injected.
     assert report.acknowledged_writes, again
     assert report.brought, again
 
@@ -59,7 +59,7 @@ def _hears(listener: NemesisHost, speaker: NemesisHost) -> bool:
 
 
 def _created_now(asked: NemesisHost) -> float:
-    """Create a config, and return when its leader says that was, in seconds since 1970."""
+    """Create a config, and return the creation time that the leader recorded, in seconds since 1970."""
     made = asked.host.run("pyswarm", "config", "create", f"probe-{time.monotonic_ns()}", "-", input="x").stdout.strip()
     inspected = json.loads(asked.host.run("pyswarm", "config", "inspect", made).stdout)
     return datetime.fromisoformat(inspected[0]["CreatedAt"]).timestamp()

@@ -1,4 +1,4 @@
-"""Networks on a bad day: blocked ports, a narrow uplink, nodes that are cut off, lost, moved, or leave."""
+"""Network faults: blocked ports, a low-MTU uplink, and nodes that are cut off, lost, readdressed, or leave."""
 
 import json
 import re
@@ -105,7 +105,7 @@ def test_killing_the_manager_loses_no_question_and_no_request(app: Talking):
         pid = daemon_pid(m1, "pyswarm-manager")
         m1.run("kill", "-KILL", str(pid))
         app.cluster.until(lambda: daemon_pid(m1, "pyswarm-manager") != pid and bool(app.cluster.nodes()), "a manager")
-        # The asker's node is told everything anew before it hears of this.
+        # The client's node receives its full state again before it receives this change.
         app.cluster.pyswarm("service", "scale", "-d", "app_db=2")
         app.cluster.until(lambda: len(app.looked_up(web, "tasks.db")) == 2, "the new task's name")
     assert (asked["lost"], loaded["failed"]) == (0, 0)
@@ -187,7 +187,7 @@ def test_a_node_that_leaves_has_nothing_of_networks_left(app: Talking, worker_ru
     if not worker_runs:
         pid = daemon_pid(w1, "pyswarm-worker")
         w1.run("kill", "-STOP", str(pid))
-        # It dies once it has been told to leave: the signal for that waits while it stands still.
+        # Kill the worker once it has been asked to leave: that signal stays pending while the process is stopped.
         told = f"until grep -q '^ShdPnd:.*[1-9a-f]' /proc/{pid}/status; do sleep 0.05; done; kill -KILL {pid}"
         w1.run("sh", "-c", f"({told}) >/dev/null 2>&1 &")
     w1.run("pyswarm", "leave", timeout_seconds=120)

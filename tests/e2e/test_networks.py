@@ -1,4 +1,4 @@
-"""Services find and reach each other: two stacks that share a network, as people write them, on five hosts."""
+"""Service discovery and connectivity: two typical stacks that share a network, on five hosts."""
 
 import json
 import socket

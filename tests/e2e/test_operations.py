@@ -64,7 +64,7 @@ def test_logs_come_from_every_node(web: Cluster):
         lines[:] = web.pyswarm("service", "logs", SERVICE).splitlines()
         return all(any(host in line for line in lines) for host in hosts)
 
-    # A task runs before its program has said anything.
+    # A task is running before its program has printed anything.
     web.until(all_have_spoken, f"lines from {hosts}")
     assert all("serving on" in line for line in lines if "web 1" in line)
 
@@ -109,7 +109,7 @@ def test_images_info_and_version_tell_what_there_is(web: Cluster):
     images = records(web.pyswarm("image", "ls", "--format", "json", on=host))
     (service,) = json.loads(web.pyswarm("service", "inspect", SERVICE))
     digest = service["Spec"]["TaskTemplate"]["ContainerSpec"]["Image"].partition("@")[2]
-    # The node may still have other versions, which nobody uses.
+    # The node may still have other, unused versions.
     image = next(i for i in images if (i["Repository"], i["Digest"]) == (f"{REGISTRY}/web", digest))
     info = json.loads(web.pyswarm("info", "--format", "json", on="m1"))
     assert all(daemon["Running"] for daemon in info["Daemons"])
@@ -224,7 +224,7 @@ def test_the_leaders_machine_gets_another_address_and_is_found_there(web: Cluste
         web.until(lambda: web.pyswarm(*update, on=name) is not None, "a write by the two")
         web.until(lambda: len(web.running()) == 6, "six replicas on what is left")
         web.lab.boot(third)
-        # Who was away when it moved is told.
+        # A node that was down during the move learns the new address.
         web.until(lambda: _addresses(web, name, on=third) == (f"{new}:7946", f"{new}:2377"), f"{third} to know")
     finally:
         _move(web, name, new, old)
@@ -240,7 +240,7 @@ def _move(cluster: Cluster, name: str, old: str, new: str) -> None:
 
 
 def _addresses(cluster: Cluster, name: str, *, on: str) -> tuple[str, str]:
-    """Return where one manager looks for another one: raft, and the API."""
+    """Return the Raft and API addresses that one manager has for another."""
     status = json.loads(cluster.pyswarm("raft", "status", "--format", "json", on=on))
     member = next(m for m in status["Members"] if m["Hostname"] == name)
     (node,) = json.loads(cluster.pyswarm("node", "inspect", name, on=on))

@@ -1,4 +1,4 @@
-"""The quorum is gone for good: one manager goes on alone with everything, and the others join it anew."""
+"""Permanent quorum loss: one manager forces a new cluster with all state, and the others rejoin it."""
 
 import json
 
@@ -11,7 +11,7 @@ def _rejoin(cluster: Cluster, host: str, first: str) -> None:
     machine = cluster.lab.host(host)
     machine.run("pyswarm", "leave", "--force", timeout_seconds=90)
     token = cluster.pyswarm("join-token", "-q", "manager", on=first).strip()
-    # By its name, which stands in /etc/hosts: no nameserver answers in a lab.
+    # Join by name, which is in /etc/hosts: no DNS server answers in a lab.
     machine.run("pyswarm", "join", "--token", token, f"{first}:2377", timeout_seconds=90)
 
 
@@ -56,8 +56,8 @@ def test_a_manager_that_is_left_makes_a_cluster_of_its_own_and_tasks_run_on(web:
     web.pyswarm("service", "scale", "-d", f"{SERVICE}=7", on=survivor)
     web.until(lambda: len(web.running(on=survivor)) == 7, "a seventh")
 
-    # The others come back as if nothing had happened. They are a majority of what they know, and may lead each other
-    # for a moment; the manager that is left tells them that they were removed.
+    # The others come back unaware. They form a majority of the old membership and may briefly elect a leader; the
+    # surviving manager notifies them that they were removed.
     for name in lost:
         web.lab.boot(name)
     for name in lost:

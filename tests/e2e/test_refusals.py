@@ -1,4 +1,4 @@
-"""Who is refused at the cluster's ports, and what bad input is told. Every refusal leaves a line in a log."""
+"""Rejected connections at the cluster's ports, and errors for bad input. Every refusal is logged."""
 
 import json
 import re
@@ -26,7 +26,7 @@ try:
 except OutOfSequence as error:
     print(error)
 """
-"""Two writes that were both decided on one reading of a service, as by two operators."""
+"""Two writes based on the same read of a service, as from two operators."""
 
 
 def test_a_workers_certificate_cannot_call_what_only_managers_may(cluster: Cluster):
@@ -49,7 +49,7 @@ def test_a_certificate_of_another_cluster_is_refused_and_logged(cluster: Cluster
     lines = len(cluster.log("m1", "pyswarm-manager").splitlines())
     certificates = tmp_path / "var/lib/pyswarm/certificates"
     assert cluster.list_nodes_with(certificates, on="w1", to="m1")[0] != 0
-    # A client that does not mind who serves: it is the server that must refuse.
+    # The client does not verify the server, so it is the server that must refuse.
     script = (
         "import socket, ssl; c = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT); c.check_hostname = False; "
         "c.verify_mode = ssl.CERT_NONE; c.set_alpn_protocols(['h2']); "

@@ -1,8 +1,8 @@
-"""A node goes on with what released versions have stored: journal, tasks, containers, images and volumes.
+"""A node keeps working with the state that released versions stored: journal, tasks, containers, images and volumes.
 
-`released/7de8cba/lab.tar.zst` is the directory of a lab of that version, one manager and one worker, whose plug was
-pulled while services, jobs and volumes were in use. `released/7e450e6c` is the same lab after an upgrade to that
-version, with overlay networks, an image that only the cluster holds, and standalone containers added.
+`released/7de8cba/lab.tar.zst` is the directory of a lab of that version, one manager and one worker, which lost power
+while services, jobs and volumes were in use. `released/7e450e6c` is the same lab after an upgrade to that version, with
+overlay networks, an image that only the cluster holds, and standalone containers added.
 """
 
 import subprocess
@@ -17,7 +17,7 @@ from pyswarm.deploy.lab.lab import LABS, Lab
 
 RELEASED = Path(__file__).with_name("released")
 REPLICAS = {"everywhere": "2/2", "full": "3/3", "keeper": "1/1", "web_web": "6/6"}
-"""What `service ls` said of the services when the plug was pulled."""
+"""The replicas that `service ls` showed when the power was cut."""
 
 
 @pytest.fixture
@@ -50,7 +50,7 @@ def test_a_node_goes_on_with_what_a_released_version_has_stored(released: Cluste
         told = released.pyswarm("service", "ls", "--format", "{{.Name}} {{.Replicas}}", on="m1")
         return {name: count for name, _, count in (line.partition(" ") for line in told.splitlines())}
 
-    # The managers believe at first what was true when the plug was pulled.
+    # At first the managers still report the state from before the power cut.
     released.until(lambda: kept() == "kept", "the service with the volume to run again")
     released.until(lambda: REPLICAS.items() <= replicas().items(), "every service to run again")
     assert (replicas()["nightly"], replicas()["sums"]) == ("0/0 (0/1 completed)", "0/0 (4/4 completed)")

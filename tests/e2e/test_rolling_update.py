@@ -50,7 +50,7 @@ def test_a_rolling_update_replaces_every_replica_in_order_and_keeps_enough_runni
     assert _order(seen) == sorted(_order(seen)), "slots were not updated in ascending order"
     assert len(_order(seen)) == REPLICAS
     assert report["failed"] == []
-    # It was asked all along, and no request hung: the old version answered, and the new one.
+    # Requests were sent throughout and none hung: both the old and the new version answered.
     assert report["requests"] > 50
     assert set(report["pages"]) == {"1", "2"}
     assert image.startswith(REGISTRY)

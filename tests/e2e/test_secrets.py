@@ -1,8 +1,8 @@
-"""New versions of a secret on a cluster, for a service that has them put in place."""
+"""Secret rotation on a cluster, for a service whose secrets are updated in place."""
 
 from lib.cluster import Cluster
 
-# It says what it holds at first, and again whenever it is told that there is something new.
+# Prints the secret at startup, and again on every SIGHUP.
 SCRIPT = 'say() { echo "holds $(cat /run/secrets/key)"; }; trap say HUP; say; while :; do sleep 1; done'
 
 
@@ -26,7 +26,7 @@ def test_a_new_version_is_put_in_place_and_told_and_no_container_is_restarted(cl
         assert name in cluster.pyswarm("secret", "rotate", "-q", "key", "/tmp/key", on="m1")
         cluster.until(lambda c=content: said().count(f"holds {c}") == 2, f"both to be told of the {content}")  # type: ignore[misc]
     assert {r.id for r in cluster.running("steady")} == before
-    # The first is needed by nobody: neither by the service before its last change nor by what runs.
+    # The first version is unused: neither the service's previous spec nor any running task needs it.
     assert cluster.pyswarm("secret", "ls", "--format", "{{.Name}}").split() == ["key.2", "key.3"]
     m1.run("rm", "/tmp/key")
     cluster.pyswarm("service", "rm", "steady")

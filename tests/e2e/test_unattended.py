@@ -1,6 +1,6 @@
-"""A worker's life with nobody at the keyboard: it boots before its manager, joins twice, gets notice, is removed.
+"""Unattended worker lifecycle: it boots before its manager, joins twice, gets a termination notice, is removed.
 
-The tests are one story, and run in this order.
+The tests form one scenario, and run in this order.
 """
 
 import json

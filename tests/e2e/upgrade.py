@@ -46,7 +46,7 @@ pytestmark = pytest.mark.timeout(900)
 
 
 class Walk:
-    """Three managers and a worker that were born in the release, with the stack WEB."""
+    """Three managers and a worker that were created with the release, running the stack WEB."""
 
     def __init__(self, cluster: Cluster, old: Path, new: Path) -> None:
         self.cluster = cluster
@@ -72,7 +72,7 @@ class Walk:
         self.cluster.recover()
 
     def use(self, command_line: Sequence[str], on: str) -> None:
-        """Go through a service's life, with a task on every node."""
+        """Run a service through its lifecycle, with a task on every node."""
 
         def typed(words: str) -> str:
             return self.typed(command_line, *words.split(), on=on)
@@ -218,7 +218,7 @@ def _takes_networks(walk: Walk) -> bool:
 
 
 def _what_containers_reach(walk: Walk) -> None:
-    """Names are new. The ways that the release's guide tells of are open as before."""
+    """DNS names are new. The routes that the release's guide documents still work."""
     m1, w1 = (walk.cluster.lab.host(name).address for name in ("m1", "w1"))
     (task,) = walk.cluster.running("web_own")
     for target in (

@@ -1,7 +1,7 @@
-"""The procedures of docs/guides/operating-managers.md after 120 days without power, on reinstalled disks and full ones;
-and the commands of the README, in their order.
+"""Run the documented procedures: those of docs/guides/operating-managers.md, and the README's commands in order.
 
-Each walk has a lab of its own and takes a minute or two, so they are a target of their own: `make walks`.
+The procedures run after 120 days without power, on reinstalled disks and on full ones. Each test has its own lab and
+takes a minute or two, so they have a separate target: `make walks`.
 """
 
 import re
@@ -29,7 +29,7 @@ RELEASE = "7de8cba"
 
 
 class Site(Cluster):
-    """A lab to which things happen that take days, or a screwdriver."""
+    """A lab that simulates long outages and hardware changes."""
 
     def type(self, host: str, *words: str, input: str | None = None) -> subprocess.CompletedProcess[str]:
         """Run `pyswarm …` as a process of the host, with its clock."""
@@ -67,7 +67,7 @@ class Site(Cluster):
 
     @contextmanager
     def full_disk(self, name: str) -> Iterator[None]:
-        """Have the small disk of a host be full, which `pyswarm info` must say there."""
+        """Fill a host's small disk, and check that `pyswarm info` reports it there."""
         host = self.lab.host(name)
         host.run("dd", "if=/dev/zero", f"of={host.state}/var/ballast", "bs=4k", check=False)
         yield
@@ -115,7 +115,7 @@ class Site(Cluster):
 
 @pytest.fixture
 def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Callable[..., Site]]:
-    """What makes a lab whose machines are off, and belong to no cluster."""
+    """A factory for labs whose machines are off and belong to no cluster."""
     labs: list[Lab] = []
 
     def make(*, managers: int, workers: int) -> Site:
@@ -174,7 +174,7 @@ def test_a_released_cluster_whose_certificates_have_expired_is_upgraded(site: Ca
         host.extra_environment["PYTHONPATH"] = str(tmp_path / name)
     here.lab.form_cluster()
     here.pyswarm("secret", "create", "kept", "/etc/hosts")
-    # The released managers do not know the question about paths.
+    # The released managers do not support the request that checks paths.
     nowhere = ("--mount", "type=bind,source=/nowhere,target=/x", "--no-resolve-image", f"{REGISTRY}/none:1")
     assert here.lab.host("m1").run("pyswarm", "service", "create", "-d", "--name", "old", *nowhere).stderr == ""
     here.switch_off()

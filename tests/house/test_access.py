@@ -1,4 +1,4 @@
-"""Every RPC says who may call it: without an `access` option a method can be called by nobody."""
+"""Every RPC declares who may call it: a method without an `access` option rejects all callers."""
 
 import re
 from importlib import import_module
@@ -34,7 +34,7 @@ def test_a_method_says_who_may_call_it(method: MethodDescriptor) -> None:
 
 @pytest.mark.parametrize("method", every_method(), ids=lambda m: m.full_name.removeprefix("pyswarm.v1."))
 def test_a_method_that_only_looks_says_so(method: MethodDescriptor) -> None:
-    """Whoever is cut off under a call must know whether it may have changed something."""
+    """A caller that loses its connection during a call must know whether the call may have changed something."""
     verb = re.match("[A-Z][a-z]*", method.name)
     assert verb is not None
     if method.containing_service.name not in (
@@ -43,7 +43,7 @@ def test_a_method_that_only_looks_says_so(method: MethodDescriptor) -> None:
         "LayerExchange",
         "Local",
         "LocalNetworks",
-    ):  # nobody hands their calls on
+    ):  # their calls are never forwarded
         only_looks = method.GetOptions().idempotency_level == MethodOptions.NO_SIDE_EFFECTS
         assert only_looks == (verb[0] in VERBS_THAT_LOOK), "`option idempotency_level = NO_SIDE_EFFECTS;` is for these"
 

@@ -1,4 +1,4 @@
-"""What the house counts work with sees lines, patterns, and methods that go through all there is."""
+"""The step counter for complexity tests counts lines, regex matching, and methods that scan a whole collection."""
 
 import re
 from collections.abc import Callable

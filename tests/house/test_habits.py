@@ -1,4 +1,4 @@
-"""How the product's code is written: documented, nothing swallowed, everything bounded and owned."""
+"""Coding conventions: docstrings everywhere, no swallowed exceptions, bounded queues, and an owner for every task."""
 
 import ast
 from collections import Counter
@@ -51,8 +51,9 @@ def test_no_exception_is_swallowed_unseen() -> None:
 
 
 def test_nothing_is_raised_from_within_an_except_star() -> None:
-    """Python 3.11.2 wraps it in a group: who waits for it does not catch it, and instead of `sys.exit`'s message people
-    see where it was called."""
+    """Python 3.11.2 wraps it in a group: the caller's handler misses it, and the user sees a traceback instead of
+    `sys.exit`'s message.
+    """
     raising = [
         f"{f}:{node.lineno}"
         for f in MODULES
@@ -76,12 +77,12 @@ def test_there_are_no_stubs() -> None:
 
 
 def test_nobody_splits_words_character_by_character() -> None:
-    """`shlex` adds each to the word so far: a word of a megabyte takes it 12 s, in steps that cannot be counted."""
+    """`shlex` appends character by character: a word of a megabyte takes 12 s, in steps that cannot be counted."""
     assert [f"{f}:{call.lineno}" for f in MODULES for name, call in calls(f) if name.startswith("shlex.s")] == []
 
 
 BOUNDED_OTHERWISE = Counter({"manager/api/logs.py": 1})
-"""Queues without a size: in logs.py a semaphore counts the lines, so that the end marker always finds room."""
+"""Unbounded queues: in logs.py a semaphore counts the lines, so that the end marker always fits."""
 
 
 def test_who_runs_an_event_loop_has_timeouts_repaired_first() -> None:
@@ -110,7 +111,7 @@ LOOSE_TASKS = Counter(
         "manager/daemon.py": 1,  # the leader's work, which must be cancelled alone when leadership is lost
         "manager/main.py": 2,  # the root of all tasks, and the wait for a signal
         "worker/main.py": 2,  # the root of all tasks, and the waits for signals
-        "worker/supervisor/daemons.py": 1,  # one keeper a daemon, begun and ended by command
+        "worker/supervisor/daemons.py": 1,  # one supervising task per daemon, started and stopped by command
     }
 )
 """Tasks made outside a TaskGroup, by file: each has one owner that cancels it. May only shrink."""

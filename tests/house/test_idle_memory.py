@@ -1,4 +1,4 @@
-"""What idle daemons have loaded: all of a node's are to fit into 160 MiB, and modules are most of that."""
+"""Modules that idle daemons import: a node's daemons must fit into 160 MiB, and modules are most of that."""
 
 import subprocess
 import sys
@@ -16,7 +16,7 @@ DAEMONS = {
     "manager.main": (("manager.daemon",), {"aiohttp", "pyswarm.worker", "pyswarm.agent_runtime"}),
     "agent_runtime.main": (("agent_runtime.image.store",), _OF_CERTIFICATES | {"pyswarm.proto.codec.dockerfile"}),
 }
-"""What each loads besides once it is at work, and what it does without."""
+"""For each daemon: what it also imports once it is working, and what it must not import."""
 
 LOADED = """
 import runpy, sys

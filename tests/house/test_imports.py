@@ -121,7 +121,7 @@ def test_the_runtime_daemon_never_forks() -> None:
     "module", ["pyswarm.worker.node", "pyswarm.worker.names.main", "pyswarm.agent_runtime.container.spawner.main"]
 )
 def test_what_outlives_everything_else_needs_the_standard_library_only(module: str) -> None:
-    """Supervisor, name server and spawners must start, and stay small, whatever is wrong with the rest."""
+    """The supervisor, DNS server and spawners must start, and stay small, whatever is wrong with the rest."""
     assert module in modules()
     foreign = {
         f"{' -> '.join(chain)} imports {name}"
@@ -132,7 +132,7 @@ def test_what_outlives_everything_else_needs_the_standard_library_only(module: s
 
 
 def test_the_rules_see_imports_wherever_they_stand() -> None:
-    """The rules above are worth what this helper sees: a lazy import deep in the command line must be among it."""
+    """The rules above depend on this helper: it must find even a lazy import deep in the CLI."""
     file = next(f for f in product_files() if module_of(f) == "pyswarm.manager.store.watch")
     assert {"asyncio", "threading", "pyswarm.manager.store.snapshot"} <= {name for name, _ in imports_of(file)}
     reached = {name for _, name, _ in chains_from("pyswarm.manager.store.store")}

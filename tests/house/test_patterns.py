@@ -1,8 +1,8 @@
-"""Patterns of the source take time that grows with the text, whatever the text: none repeats a repeat.
+"""No regular expression in the source has nested quantifiers, which cause catastrophic backtracking.
 
-`(?:[-_]*[a-z]+)*` can cut a word in as many ways as there are places in it to cut, and tries them all before it says
-no: each further letter doubles the time. Where a repeat has to stand in another, the inner one takes all it can and
-never gives anything back (`[a-z]++`), which is what a name between dots wants anyway.
+`(?:[-_]*[a-z]+)*` can split a word in many ways, and tries them all before it fails: each further letter doubles the
+time. Where one repeat must be nested in another, the inner one is possessive (`[a-z]++`), which is what a name between
+dots needs anyway.
 """
 
 import ast
@@ -17,7 +17,7 @@ from lib.source import calls, product_files
 FUNCTIONS = ("compile", "match", "fullmatch", "search", "split", "sub", "subn", "findall", "finditer")
 
 WHAT_PEOPLE_ASK_FOR = ("cli/view/containers.py", "proto/codec/docker/filters.py")
-"""`--filter name=PATTERN`: looked for in the time of whoever asks, or refused when it may take long."""
+"""`--filter name=PATTERN`: matched in the caller's own process, or rejected if it may take long."""
 
 PATTERNS = [
     pytest.param(call.args[0], id=f"{file}:{call.lineno}")
@@ -49,7 +49,7 @@ def test_repeats_inside_of_repeats_are_seen(pattern: str, count: int) -> None:
 
 
 def _parsed(written: ast.expr) -> parser.SubPattern:
-    """Return what the pattern says: it stands where it is used, so that it can be read."""
+    """Return the parsed pattern. It must be written where it is used, so that this test can read it."""
     return parser.parse(ast.literal_eval(written))
 
 

@@ -1,4 +1,4 @@
-"""The pages that are made of the code tell what the code does, and every link leads somewhere."""
+"""The generated reference pages match the code, and every link resolves."""
 
 import re
 from pathlib import Path
@@ -12,7 +12,7 @@ PAGES = run_path(str(ROOT / "docs/generate.py"))["pages"]()
 
 @pytest.mark.parametrize("name", PAGES)
 def test_a_page_is_what_the_code_makes_of_it(name: str) -> None:
-    assert (ROOT / "docs/reference" / name).read_text() == PAGES[name], "write it anew: `make docs`"
+    assert (ROOT / "docs/reference" / name).read_text() == PAGES[name], "regenerate it: `make docs`"
 
 
 @pytest.mark.parametrize("page", [ROOT / "README.md", *sorted((ROOT / "docs").rglob("*.md"))], ids=lambda p: p.name)

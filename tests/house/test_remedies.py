@@ -1,4 +1,4 @@
-"""What messages tell people to type exists: each command in the product's text, with its flags."""
+"""Every command that a message suggests to the user exists, with its flags."""
 
 import re
 from collections.abc import Iterator
@@ -10,11 +10,11 @@ from pyswarm.cli.main import cli
 
 _FILLED_IN = re.compile(r"\{[^{}]*\}")
 _FOR_ANY = re.compile(r"[…|]|[A-Z]{4}|^--$")
-"""Words that stand for others, as in `pyswarm container …` and `pyswarm COMMAND --help`."""
+"""Placeholders, as in `pyswarm container …` and `pyswarm COMMAND --help`."""
 
 
 def told() -> Iterator[tuple[str, str]]:
-    """Yield each command line that stands between backticks, and where."""
+    """Yield each command line between backticks, with its location."""
     for file in product_files():
         for line in re.findall(r"`pyswarm ([^`\n]*)`", (ROOT / file).read_text()):
             yield line, str(file)

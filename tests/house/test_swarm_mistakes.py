@@ -1,4 +1,4 @@
-"""The tables of Swarm's mistakes and of its networks' faults are whole, and the tests that they name exist."""
+"""The tables of Swarm's mistakes and network faults are complete, and the tests that they name exist."""
 
 import ast
 import re

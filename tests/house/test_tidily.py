@@ -21,7 +21,7 @@ pytestmark = pytest.mark.kernel
 def test_a_daemon_and_its_child_end_with_the_run(number: signal.Signals, tmp_path: Path) -> None:
     script = "setsid sh -c 'sleep 600 & echo $!; wait' & wait"
     command = ["env", "--default-signal", f"TMPDIR={tmp_path}", sys.executable, tidily.__file__, "sh", "-c", script]
-    # As another run does: the cgroups that come meanwhile are those of tests beside this one.
+    # Act as a concurrent run does: cgroups created meanwhile belong to other tests.
     lock = os.open(tmp_path, os.O_RDONLY)
     fcntl.flock(lock, fcntl.LOCK_SH)
     with subprocess.Popen(command, stdout=subprocess.PIPE, process_group=0) as run:

@@ -1,4 +1,4 @@
-"""What `make package` builds, installed where it can be thrown away: `make test-package`."""
+"""Fixtures for `make test-package`, which installs the output of `make package` on disposable machines."""
 
 import os
 import sys
@@ -8,7 +8,7 @@ import pytest
 from lib.packages import Built, built
 
 TEST_SECONDS = 1800
-"""The first test builds, and makes a Debian."""
+"""The first test builds the packages and a Debian system."""
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:

@@ -1,8 +1,8 @@
-"""Run crun's own tests on `pyswarm-oci`, and compare what fails with what is known to.
+"""Run crun's own tests on `pyswarm-oci`, and compare the failures with the known ones.
 
-They come with the source of Debian's package. What they make ends with the namespaces that they run in.
+The tests come with the source of Debian's package. They run in namespaces, so what they create is removed with those.
 
-    python tests/peers/crun_suite.py                              # exits with 1 if any outcome is a surprise
+    python tests/peers/crun_suite.py                              # exits with 1 if any outcome is unexpected
     python tests/peers/crun_suite.py uid mount-ro                 # some of the tests
     OCI_RUNTIME=/usr/bin/crun python tests/peers/crun_suite.py    # for comparison; crun needs cgroup v1 or v2 alone
 """
@@ -94,7 +94,7 @@ def _prepare(folder: Path) -> None:
 
 
 def run_all(wanted: set[str]) -> dict[str, str]:
-    """Run the tests; return what came of each: "passed", "skipped", or what was said of its failure."""
+    """Run the tests; return each one's outcome: "passed", "skipped", or its failure output."""
     tools = importlib.import_module("tests_utils")
     Path(tools.get_tests_root()).mkdir()
     os.dup2(0, 3)  # one passes it on
@@ -133,7 +133,7 @@ def run(test: Callable[[], int]) -> str:
 
 @contextmanager
 def _redirected(descriptor: int, to: int) -> Iterator[None]:
-    """Have a descriptor lead elsewhere, also for the programs that are started."""
+    """Redirect a file descriptor, also for child processes."""
     kept = os.dup(descriptor)
     os.dup2(to, descriptor)
     try:

@@ -1,10 +1,10 @@
-"""Docker's everyday commands, each with runc below the daemon and with `pyswarm-oci`: both have to say the same.
+"""Run Docker's everyday commands on runc and on `pyswarm-oci`: both must give the same output.
 
     python tests/peers/docker_suite.py           # a few minutes
-    python tests/peers/docker_suite.py memory    # only those containers of one command that have the word in it
+    python tests/peers/docker_suite.py memory    # only the single-command containers that contain this word
 
-Compares what is printed to standard output, and the exit code; errors are each runtime's own words. Ends with 1 when
-anything differs. Needs root and cgroup v1, and installs Debian's docker.io.
+Compares standard output and the exit code; error messages are specific to each runtime. Exits with 1 when anything
+differs. Needs root and cgroup v1, and installs Debian's docker.io.
 """
 
 import argparse

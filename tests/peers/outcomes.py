@@ -1,4 +1,4 @@
-"""What a peer's suite has come to."""
+"""Compare the outcomes of another project's test suite with the expected failures."""
 
 from collections.abc import Collection, Sequence
 

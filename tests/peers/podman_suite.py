@@ -144,7 +144,7 @@ def main() -> int:
 
 
 def _be_patient(file: Path) -> None:
-    """Give each step for which a test has a few seconds what a busy machine may need."""
+    """Raise the tests' timeouts of a few seconds to what a busy machine may need."""
     file.write_text(re.sub(r'-le \d+ (".*took too long")', rf"-le {PATIENCE_SECONDS:.0f} \1", file.read_text()))
 
 
@@ -192,7 +192,7 @@ def _run(folder: Path, chosen: Sequence[str], *, runtime: str) -> list[tuple[str
                 if is_told:
                     print(line, end="", flush=True)
         finally:
-            # The first process of the pid namespace takes all others along, and heeds no milder signal.
+            # Killing the pid namespace's first process kills all others, and it ignores milder signals.
             subprocess.run(["pkill", "--signal", "KILL", "--parent", str(process.pid)], check=False)
     if not planned or len(outcomes) != planned:
         raise RuntimeError(f"bats ended after {len(outcomes)} of {planned} tests")

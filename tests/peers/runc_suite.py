@@ -107,7 +107,7 @@ def _compile_helpers(tree: Path) -> None:
         folder = f"contrib/cmd/{name}"
         command = ["go", "build", "-tags", "seccomp", "-o", f"{folder}/program", f"./{folder}"]
         subprocess.run(command, check=True, cwd=package, env=environment)
-        # bats waits for whoever has its descriptor 3, and a test that fails leaves them running.
+        # bats waits for every process that holds its descriptor 3, and a failing test leaves them running.
         (tree / folder / name).unlink(missing_ok=True)
         (tree / folder / name).write_text('#!/bin/sh\nexec "${0%/*}/program" "$@" 3>&-\n')
         (tree / folder / name).chmod(0o755)

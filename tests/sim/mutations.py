@@ -1,10 +1,10 @@
-"""Switch every rule of `manager/raft/records/rules.py` off, one after the other, and see which test turns red for it.
+"""Mutation testing for Raft: disable each rule of `manager/raft/records/rules.py` in turn, and find a test that fails.
 
     python tests/sim/mutations.py [RULE...]
 
-The tests are those of consensus that cost milliseconds; the first that fails ends a rule's round. The rule is taken out
-of `ALL_RULES` itself, so whatever is built without naming rules is built without it. Prints a line per rule, and as
-last line one JSON object; exits with 1 when a test is red with all rules in force, or none without one of them.
+It runs the consensus tests that take milliseconds; the first failure ends a rule's round. The rule is removed from
+`ALL_RULES` itself, so everything that is built without naming rules lacks it. Prints a line per rule, and as last line
+one JSON object. Exits with 1 when a test fails with all rules enabled, or none fails without one of them.
 """
 
 import json
@@ -43,7 +43,7 @@ class Reds:
 
 
 def reds() -> list[str]:
-    """Return the tests that are red now, at most one."""
+    """Return the tests that fail now, at most one."""
     plugin = Reds()
     wanted = " and ".join(f"not {name}" for name in DESELECTED)
     arguments = [

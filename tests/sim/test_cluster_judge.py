@@ -1,4 +1,4 @@
-"""The judge of simulated clusters sees each kind of broken promise: a rule that cannot fail would prove nothing."""
+"""The cluster simulator's checker detects each kind of invariant violation: a check that cannot fail proves nothing."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass, field
@@ -31,27 +31,27 @@ NOW = 1000.0
 
 
 def judged(seen: Snapshot, *changes: Change, judge: Judge | None = None) -> None:
-    """Have the judge look at a commit of these changes."""
+    """Run the checker on a commit of these changes."""
     after, events = seen.step(list(changes), version=seen.version + 1)
     (judge or Judge({})).committed(Commit(after.version, events, after), NOW)
 
 
 def placed(service: Service, node: Node, *others: Task, on: str = "n1") -> None:
-    """Have the judge look at one more task of the service that is put on the node."""
+    """Run the checker on one more task of the service, placed on the node."""
     seen = Snapshot.of(node, service, a_revision(service), *others, version=1)
     judged(seen, Create(a_task("new", service=service, slot=9, node=on, state=TaskState.ASSIGNED, version=0)))
 
 
 @dataclass
 class Containers:
-    """An agent as far as the judge looks at it."""
+    """The part of an agent that the checker reads."""
 
     tasks: dict[str, Held] = field(default_factory=dict)
     outages: Sequence[tuple[float, float | None]] = ()
 
 
 def started(service: Service, tasks: Sequence[Task], *objects: Node) -> None:
-    """Have the judge look at the start of the last of these tasks, while the containers of all run."""
+    """Run the checker on the start of the last of these tasks, while the containers of all of them run."""
     helds = {t.id: Held(Assigned(t, a_revision(service)), TaskState.RUNNING, is_running=True) for t in tasks}
     judge = Judge({"n1": Containers(helds)})  # type: ignore[dict-item]
     judge.started(helds[tasks[-1].id], Snapshot.of(service, *tasks, *objects, version=1), NOW)

@@ -1,6 +1,6 @@
-"""The only manager comes back with another network card: its nodes are heard late, and none of their containers goes.
+"""The only manager returns with a new MAC address: its nodes reach it late, and no container is replaced.
 
-On a virtual clock, so each length of an outage costs milliseconds.
+Runs on a virtual clock, so an outage of any length takes milliseconds.
 """
 
 import logging

@@ -1,4 +1,4 @@
-"""Every repair is needed: without it some test is red. mutations.py takes the rules out, one after the other."""
+"""Every Raft rule is needed: some test fails without it. mutations.py disables the rules one at a time."""
 
 import json
 import subprocess

@@ -1,4 +1,4 @@
-"""What a nemesis plans and records: reproducible faults of every kind, and outcomes taken at their word."""
+"""Nemesis plans and histories: reproducible faults of every kind, and outcomes classified by their errors."""
 
 from itertools import permutations
 from pathlib import Path

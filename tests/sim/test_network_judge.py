@@ -1,4 +1,4 @@
-"""The judge of simulated networks sees each kind of broken promise."""
+"""The checker of simulated networks detects each kind of invariant violation."""
 
 from dataclasses import dataclass, field
 from typing import Any
@@ -26,7 +26,7 @@ SEEN = Snapshot.of(a_cluster(), a_peer_node(1), an_overlay(), WEB, a_revision(WE
 
 @dataclass
 class Node:
-    """An agent as far as the judge looks at it."""
+    """The part of an agent that the checker reads."""
 
     tasks: dict[str, Held]
     views: Views = field(default_factory=lambda: views_due(SEEN, "n1"))

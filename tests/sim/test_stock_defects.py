@@ -1,8 +1,8 @@
-"""The defects S1 to S17 of PySyncObj 0.3.17 as it is published, each shown by a script: they are why the guard exists.
+"""Reproduce defects S1 to S17 of unmodified PySyncObj 0.3.17, which are the reason for the guard.
 
-Every test here asserts that the defect shows. Should one turn red with a newer version, the defect is gone, and the
-repair it names may go too. The same scripts on ours are green: COUNTERPARTS names them, and a test checks that they
-exist; that each would be red without its repair is test_mutations.py's matter.
+Every test here asserts that the defect occurs. If one fails with a newer version, the defect is gone, and the repair it
+names may go too. The same scenarios pass on our implementation: COUNTERPARTS names those tests, and a test checks that
+they exist. test_mutations.py checks that each would fail without its repair.
 """
 
 import ast
@@ -114,7 +114,7 @@ def test_s5_a_second_change_of_members_is_made_while_the_first_is_not_committed(
 
 
 class Killed(BaseException):
-    """What follows is never done."""
+    """Simulates a kill: nothing after it runs."""
 
 
 def alone(directory: Path) -> StockMember:

@@ -1,4 +1,4 @@
-"""The stories in transcripts/, played and compared. `REWRITE=1` writes down what happens today instead."""
+"""Replay the scenarios in transcripts/ and compare the results. `REWRITE=1` records the current results instead."""
 
 import os
 from pathlib import Path

@@ -1,4 +1,4 @@
-"""Virtual machines with Debian, systemd and cgroup v2 alone, on which pyswarm is installed as README tells."""
+"""Virtual machines with Debian, systemd and cgroup v2 alone, on which pyswarm is installed as the README describes."""
 
 import compileall
 import sys
@@ -17,7 +17,7 @@ from lib.vm_node import ARCHIVE, ROOTFS, TOOL, TREE
 from lib.vm_pair import CabledMachine, two_machines
 
 TEST_SECONDS = 1200
-"""Its system calls are slow, and a busy machine makes it slower still: for what holds, never for how fast."""
+"""System calls are slow there, more so on a busy machine: use it to test correctness, never speed."""
 _COMMANDS = ("sh", "sleep", "cat", "echo", "id", "true", "mkdir", "chmod", "yes", "head", "httpd")
 _MODULES = ("overlay", "bridge", "veth", "vxlan", "nft_chain_nat", "nft_masq", "nft_ct", "nft_compat")
 _OF_THIS_MACHINE = sorted({TREE, Path(sys.base_prefix).resolve()} - {Path("/usr")})
@@ -65,7 +65,7 @@ def machine(given: Path) -> Iterator[Machine]:
 def pair(given: Path) -> Iterator[tuple[CabledMachine, CabledMachine]]:
     """Two machines with Debian's own kernel, which are in no cluster."""
     for room in ("proto", "cli", "manager", "worker", "agent_runtime"):
-        compileall.compile_dir(TREE / room, quiet=1)  # they cannot keep what they compile
+        compileall.compile_dir(TREE / room, quiet=1)  # the machines cannot store the bytecode that they compile
     with (
         tempfile.TemporaryDirectory(prefix="pyswarm-vm-") as folder,
         two_machines(Path(folder), (given, *_OF_THIS_MACHINE)) as machines,
@@ -84,7 +84,7 @@ def _install_and_warm(machine: Machine, given: Path) -> None:
 
 
 def _install(machine: Machine, given: Path) -> None:
-    """Do what README tells whoever has built a clone."""
+    """Follow the README's instructions for installing from a built clone."""
     machine.shell(f"""
         chmod o+x /root # Python may lie below it, and ordinary users get to it
         cp {given}/tool.tar {ARCHIVE}

@@ -28,7 +28,7 @@ WAITS = "trap 'exit 3' TERM; echo begun; while :; do sleep 1; done"
 
 @dataclass(frozen=True)
 class Driver:
-    """`scopes` is what the names of its scopes begin with, `slice` where they are; `login` makes one its user."""
+    """`scopes` is the prefix of its scope names and `slice` their parent; `login` runs a command as its user."""
 
     machine: Machine
     command: tuple[str, ...]
@@ -85,7 +85,7 @@ def test_changed_limits_are_in_force_and_stay_there(driver: Driver, container: s
 
 
 def _reload(driver: Driver) -> None:
-    """Have the systemd that made the scope write what it knows of it."""
+    """Make the systemd instance that created the scope reapply its settings."""
     driver.as_user("systemctl", *(["--user"] if driver.login else []), "daemon-reload")
 
 

@@ -8,7 +8,7 @@ from lib.vm_node import CGROUPS, TOOL, container_of, first_process, in_cgroup, r
 from pyswarm.proto.paths import PORTS
 
 GOING_DOWN_SECONDS = 90.0
-"""How long systemd alone waits for who does not listen. A reboot takes 25 where nothing else runs."""
+"""How long systemd itself waits for a process that ignores SIGTERM. A reboot takes 25 s on an idle machine."""
 BECAUSE = "the machine was shut down while it was running"
 VOLUMES = "/var/lib/pyswarm/runtime/volumes"
 LIMITS = ("--limit-memory", "64M", "--limit-cpu", "0.5", "--limit-pids", "50")

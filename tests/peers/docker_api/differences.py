@@ -1,4 +1,4 @@
-"""Where we answer otherwise than Debian's dockerd 20.10 on purpose, and why. All other differences fail."""
+"""Intentional differences from Debian's dockerd 20.10, with their reasons. All other differences fail."""
 
 from typing import NamedTuple
 
@@ -7,7 +7,9 @@ class Difference(NamedTuple):
     command: str
     """A regular expression that is found in the commands concerned."""
     text: str
-    """One for what is taken out of each line of both answers. A line of which nothing is left is not compared."""
+    """A regular expression for what is removed from each line of both answers. A line that becomes empty is not
+    compared.
+    """
     reason: str
     client: str = ""
     """The only generation concerned, if not all are."""

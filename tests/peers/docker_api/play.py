@@ -87,7 +87,7 @@ def _answer(stem: Path) -> Answer:
 
 
 def _check_logs(folder: Path) -> None:
-    """Show what has surprised a daemon: its client sees a 500 at most."""
+    """Show unexpected errors in the daemons' logs: a client sees a 500 at most."""
     for log in sorted(folder.glob("*.log")):
         _, found, rest = log.read_text().partition("Traceback")
         if found:

@@ -1,7 +1,7 @@
-"""What commands answered: without what differs from run to run, as text to keep, and compared (pure).
+"""Normalize, serialize and compare the output of commands (pure).
 
-A recording has each command after "$ ", and below it each distinct answer after "@ " and the clients that got it.
-In an answer "| " begins a line of stdout, "! " one of stderr, and "= " an exit status other than 0.
+A recording has each command after "$ ", and below it each distinct answer after "@ " and the clients that got it. In an
+answer "| " begins a line of stdout, "! " one of stderr, and "= " an exit status other than 0.
 """
 
 import difflib
@@ -82,7 +82,7 @@ def from_text(text: str) -> tuple[list[str], Recording]:
 def unexplained(
     command: str, dockers: Answer, ours: Answer, differences: Iterable[Difference] = DIFFERENCES
 ) -> list[str]:
-    """Return the lines in which our answer is another for no listed reason: "-" dockerd's, "+" ours."""
+    """Return the lines in which our answer differs for no listed reason: "-" dockerd's, "+" ours."""
     for difference in differences:
         if re.search(difference.command, command):
             dockers, ours = (_without(difference.text, answer) for answer in (dockers, ours))

@@ -1,9 +1,9 @@
-"""Read every file below a folder as a Dockerfile, with our parser and with BuildKit's own, and compare.
+"""Parse every file below a folder as a Dockerfile, with our parser and with BuildKit's own, and compare.
 
     python tests/peers/images/dockerfiles.py FOLDER
 
-Other people's Dockerfiles are no part of this repository. Ends with 1 if one is read differently; one that is read
-alike but would not be built here is told, and is no failure.
+Third-party Dockerfiles are not part of this repository. Exits with 1 if one is parsed differently; one that is parsed
+alike but could not be built here is reported, and is not a failure.
 """
 
 import argparse

@@ -107,7 +107,7 @@ def _above(below: dict[str, tuple[object, ...]], tar: tarfile.TarFile) -> dict[s
 
 
 def _settings(config: dict[str, Any]) -> dict[str, Any]:
-    """Return what a config says of containers. ArgsEscaped is for Windows."""
+    """Return a config's container settings. ArgsEscaped is for Windows."""
     said = {key: value for key, value in config["config"].items() if value and key != "ArgsEscaped"}
     return said | {key: config.get(key) or "" for key in ("author", "os", "architecture")}
 
@@ -150,7 +150,7 @@ def _digest(makers: Makers, name: str) -> str:
 
 
 def _traveller(makers: Makers, tool: Tool, name: str) -> str:
-    """Build an image with all that layers can say, and return its id."""
+    """Build an image that uses every layer feature, and return its id."""
     context = write_files(makers.folder / name, {"Dockerfile": f"{_TRAVELLER}LABEL name={name}\n"})
     tool("build", "--network=none", "-t", name, "-t", f"{tool.registry}/{name}", context, DOCKER_BUILDKIT="1")
     return _id(tool, name)

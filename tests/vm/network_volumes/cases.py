@@ -1,4 +1,4 @@
-"""What holds of volumes on the servers of `serve.sh`. Runs on user-mode Linux, started by test_network_volumes.py."""
+"""Tests of volumes on the servers of `serve.sh`. Runs on user-mode Linux, started by test_network_volumes.py."""
 
 import asyncio
 import os
