@@ -1,15 +1,15 @@
-"""podman's own system tests, with `pyswarm-oci` below podman.
+"""Run podman's own system tests, with `pyswarm-oci` as the runtime.
 
     python tests/peers/podman_suite.py                  # those that exercise a runtime: half an hour beside others
     python tests/peers/podman_suite.py exec pause       # only those
     python tests/peers/podman_suite.py run --only tz    # only those of their tests whose names have this in them
     python tests/peers/podman_suite.py --runtime crun   # another runtime below podman: does a test fail there, too?
 
-Prints each failing test with what it said, and a line of counts. Ends with 1 when a test fails that `EXPECTED` does not
+Prints each failing test with its output, and a line of counts. Exits with 1 when a test fails that `EXPECTED` does not
 name, or when one passes that it names. Needs root and cgroup v1, and installs the Debian packages it uses.
 
-All runs in namespaces and a cgroup of its own, on storage below a temporary folder: what a test leaves behind is gone
-at the end.
+Everything runs in its own namespaces and cgroup, with storage in a temporary folder, so whatever a test leaves behind
+is gone at the end.
 """
 
 import argparse

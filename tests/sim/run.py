@@ -1,8 +1,9 @@
-"""Simulate many seeds: `make sim SEEDS=n SEED=first`. Ends with one line of JSON; exits with 1 when a seed is broken.
+"""Run the Raft simulator on many seeds: `make sim SEEDS=n SEED=first`.
 
     python tests/sim/run.py [--seeds N] [--first SEED] [--processes N] [--mix NAME] [--without RULE] [--digest]
 
-A broken seed prints what was broken, the end of its story and the one command that runs it again.
+Ends with one line of JSON, and exits with 1 when a seed fails. A failing seed prints the violation, the end of its
+trace and the command that reproduces it.
 """
 
 import argparse
