@@ -1,4 +1,4 @@
-"""An agent that runs on fakes, and what it may be told: for tests of all of a node's tasks together."""
+"""Run a real agent on a fake runtime and network, for tests that cover all of a node's tasks together."""
 
 import asyncio
 from collections.abc import AsyncIterator
@@ -32,7 +32,7 @@ class Network(FakeNetwork):
 
 
 class Node:
-    """An agent that runs, and the world it works on."""
+    """A running agent and its fake dependencies."""
 
     def __init__(self, directory: Path, runtime: FakeRuntime) -> None:
         self.runtime, self.network = runtime, Network()
@@ -55,7 +55,7 @@ class Node:
 
 @asynccontextmanager
 async def running_agent(directory: Path, runtime: FakeRuntime | None = None) -> AsyncIterator[Node]:
-    """`runtime` is one whose containers have outlived another agent."""
+    """Pass `runtime` to reuse one whose containers have outlived a previous agent."""
     node = Node(directory, runtime or FakeRuntime())
     running = asyncio.create_task(node.agent.run())
     try:

@@ -1,4 +1,4 @@
-"""Being attached to a container, for tests: what was heard, and saying something."""
+"""An attach client for tests: collects a container's output and writes to its stdin."""
 
 import asyncio
 from collections.abc import AsyncIterator
@@ -11,7 +11,7 @@ from pyswarm.proto.v1 import runtime_pb2 as pb
 
 
 class Attached:
-    """One who is attached."""
+    """One client attached to a container."""
 
     def __init__(self, host: RuntimeHost, config: pb.AttachConfig) -> None:
         self._inputs: asyncio.Queue[pb.ExecInput] = asyncio.Queue()
@@ -23,7 +23,7 @@ class Attached:
 
     @property
     def said(self) -> dict[str, bytes]:
-        """What the container said, by stream."""
+        """The container's output so far, by stream."""
         return {stream: bytes(data) for stream, data in self._said.items()}
 
     async def _say(self) -> AsyncIterator[pb.ExecInput]:
@@ -43,7 +43,7 @@ class Attached:
         return output.pid
 
     async def until(self, text: bytes, stream: str = "stdout") -> bytes:
-        """Return all that was said on a stream, once `text` is in it."""
+        """Wait until `text` appears on a stream, then return that stream's whole output."""
         while text not in self._said[stream]:
             assert await self._next() is not None, self.said
         return self.said[stream]
@@ -72,7 +72,7 @@ class Attached:
 async def attached(
     host: RuntimeHost, name: str, *, stdin: bool = True, rows: int = 0, columns: int = 0
 ) -> AsyncIterator[Attached]:
-    """Be attached to a container."""
+    """Attach to a container."""
     size = pb.TerminalSize(rows=rows, columns=columns)
     one = Attached(host, pb.AttachConfig(container=name, stdin=stdin, size=size))
     try:

@@ -1,4 +1,4 @@
-"""A deployment on the mock of AWS, as `pyswarm deploy` would open it."""
+"""A deployment on the AWS mock, opened as `pyswarm deploy` would open it."""
 
 import hashlib
 from pathlib import Path

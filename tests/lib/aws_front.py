@@ -1,4 +1,4 @@
-"""What stands before moto: requests as they come over the wire, and answers in AWS's two protocols."""
+"""HTTP proxy in front of moto: parses raw requests and encodes responses in AWS's two protocols."""
 
 import http.client
 import json
@@ -47,7 +47,7 @@ class Call:
         return self.headers["x-amz-target"].rpartition(".")[2] if self.is_json else self.members.get("Action", "")
 
     def is_well_signed(self) -> bool:
-        """By botocore's signer."""
+        """Verify the signature with botocore's signer."""
         signed = {name: self.headers[name] for name in self._signed.split(";")}
         request = AWSRequest(self.method, f"http://{self.headers['host']}{self.path}", signed, self.body)
         request.context["timestamp"] = self.headers["x-amz-date"]

@@ -1,4 +1,4 @@
-"""EC2's metadata service, in version 2 alone, with the listings that cloud-init walks through."""
+"""A mock of EC2's instance metadata service (IMDSv2 only), with the listings that cloud-init walks through."""
 
 import json
 import secrets

@@ -1,7 +1,7 @@
-"""An AWS on this machine: moto (`make cloud-mocks`), and before it what moto lacks or forgives.
+"""A local AWS mock: moto (`make cloud-mocks`) behind a proxy that adds what moto lacks or does not check.
 
-The front runs CloudFormation (aws_stacks.py), holds terminated machines for their lifecycle hook, tells quotas and
-prices that are made up, and checks the signature and the policy of each call that a role makes.
+The proxy runs CloudFormation (stacks.py), holds terminated machines for their lifecycle hook, reports made-up quotas
+and prices, and checks the signature and the policy of each call that a role makes.
 """
 
 import base64
@@ -42,7 +42,7 @@ sys.stdin.read()
 
 
 def environment_for(url: str) -> dict[str, str]:
-    """All that boto3 reads, so that it finds nothing of this machine's."""
+    """Return every variable that boto3 reads, so that it picks up none of this machine's configuration."""
     return {
         "AWS_ENDPOINT_URL": url,
         "AWS_ACCESS_KEY_ID": OPERATOR,
@@ -88,7 +88,7 @@ class AwsMock:
         self.url = f"http://{host}:{self.front.server_port}"
         self.environment = environment_for(self.url)
         self._session, self._clients = boto3.Session(), {}
-        # moto is not safe for threads, and a write that must not overwrite has one winner only so.
+        # moto is not thread-safe. Serializing calls also gives a conditional write exactly one winner.
         self._moto, self._state, self._making = threading.Lock(), threading.RLock(), threading.Lock()
         self.resources = Resources(self.client)
         self.stacks = Stacks(self.resources, self._template_at)
@@ -134,7 +134,7 @@ class AwsMock:
         self._spot_notices[machine] = json.dumps({"action": "terminate", "time": time})
 
     def lose(self, machine: str) -> None:
-        """It is gone at once, and its group replaces it."""
+        """Terminate a machine immediately; its Auto Scaling group replaces it."""
         self._held.discard(machine)
         self.client("ec2").terminate_instances(InstanceIds=[machine])
 
@@ -166,7 +166,7 @@ class AwsMock:
         )
 
     def _tree_for(self, caller: str) -> dict[str, str]:
-        """Of the machines that `machines` has told; the newest, where an address has come again."""
+        """Look among the machines that `machines` has returned; the newest wins if an address was reused."""
         instance = [each for each in list(self._known.values()) if caller in (each.id, each.address)][-1]
         more = {"autoscaling/target-lifecycle-state": "Terminated"} if instance.id in self._held else {}
         if instance.id in self._spot_notices:
@@ -184,7 +184,7 @@ class AwsMock:
                 return reply
         with self._moto:
             reply = call.hand_on(self._moto_port)
-        # moto's public addresses are somebody's; these are set aside for benchmarks.
+        # moto's public addresses belong to real hosts; this range is reserved for benchmarks.
         return replace(reply, body=reply.body.replace(b">54.214.", b">198.18.")) if call.service == "ec2" else reply
 
     def _refusal(self, call: Call) -> Reply | None:

@@ -1,4 +1,4 @@
-"""Make, change and delete the template's resources in moto, through boto3, which knows AWS's members."""
+"""Create, update and delete the template's resources in moto, through boto3, which validates the field names."""
 
 import builtins
 import json
@@ -37,7 +37,7 @@ def _permission(rule: Mapping[str, Any]) -> dict[str, Any]:
 
 
 class Resources:
-    """`client(service, role)` calls as that role, through the front; without one, moto itself."""
+    """`client(service, role)` calls as that role, through the proxy; without a role it calls moto directly."""
 
     def __init__(self, client: Callable[..., Any]) -> None:
         self._client = client
@@ -127,7 +127,7 @@ class Resources:
         raise AssertionError(f"the mock knows no {kind}")
 
     def change(self, kind: str, made: Made, old: dict[str, Any], new: dict[str, Any]) -> Made:
-        """Change it in place. No update may replace any other kind: machines stand on them."""
+        """Update a resource in place. No update may replace any other kind, because machines depend on them."""
         ec2, ref = self._client("ec2"), made[""]
         match kind.rpartition("::")[2]:
             case "SecurityGroup":

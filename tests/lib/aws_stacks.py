@@ -1,6 +1,7 @@
-"""CloudFormation for the mock. moto's own ends at once, hears no signal, and replaces every machine in an update.
+"""CloudFormation for the AWS mock. moto's version completes at once, ignores signals, and replaces every machine in an
+update.
 
-Each method in capitals is an action of the API, and raises ValueError for a ValidationError. It rolls nothing back.
+Each capitalized method is an API action and raises ValueError for a ValidationError. Nothing is rolled back.
 """
 
 import uuid
@@ -52,7 +53,7 @@ class Stacks:
         self._answers: dict[str, object] = {}
 
     def answer(self, action: str, asked: Mapping[str, str]) -> object:
-        """A call that comes again with its token gets the first one's answer."""
+        """A call that is repeated with the same token gets the first call's response."""
         if (token := asked.get("ClientRequestToken")) is None:
             return getattr(self, action)(asked)
         if token not in self._answers:

@@ -1,4 +1,6 @@
-"""Read cluster.yaml, and fill it in as CloudFormation's manual says: parameters, conditions, functions, policies."""
+"""Load and evaluate the CloudFormation template cluster.yaml as AWS documents it: parameters, conditions, functions,
+policies.
+"""
 
 import base64
 import re

@@ -1,4 +1,4 @@
-"""A backup of a cluster that was just made, as `pyswarm restore` takes it."""
+"""Make a backup of a new cluster, as input for `pyswarm restore`."""
 
 from pathlib import Path
 from typing import Any

@@ -28,7 +28,7 @@ def bare_lab(prefix: str, directory: Path) -> Iterator[Lab]:
 
 @contextmanager
 def firewall(host: LabHost, rule: str, *, policy: str = "accept", hook: str = "input") -> Iterator[None]:
-    """Have the host's own namespace filter by one rule meanwhile."""
+    """Apply one firewall rule in the host's namespace for the duration of the block."""
     chain = f"chain c {{ type filter hook {hook} priority 0; policy {policy}; {rule}\n }}"
     host.run("nft", "-f", "-", input=f"table inet wall {{ {chain}\n }}\n")
     try:

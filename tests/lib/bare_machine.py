@@ -1,7 +1,7 @@
-"""A throw-away machine without systemd: a root in memory, in namespaces of its own, with no way to any network.
+"""A throw-away machine without systemd: an in-memory root file system in separate namespaces, with no network access.
 
-The root is a Debian as mmdebstrap makes it, with what the package depends on and no more, or a copy of this machine.
-It runs commands as `lib.vm_machine.Machine` does.
+The root is either a minimal Debian from mmdebstrap, with only the package's dependencies, or a copy of this machine. It
+runs commands as `lib.vm.machine.Machine` does.
 """
 
 import os

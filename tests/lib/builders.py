@@ -1,9 +1,10 @@
 """Small builders of model objects with sensible defaults: a test names only what it is about.
 
-    web = a_service("web", replicas=3)
-    seen = Snapshot.of(a_cluster(), a_node("n1"), web, a_revision(web), a_task("t1", service=web, slot=1, node="n1"))
 
-Every object is at version 1 unless told otherwise, because 0 means "not stored yet".
+    web = a_service("web", replicas=3)
+    snapshot = Snapshot.of(a_cluster(), a_node("n1"), web, a_revision(web), a_task("t1", service=web, node="n1"))
+
+Every object is at version 1 by default, because 0 means "not stored yet".
 """
 
 from collections.abc import Iterator, Mapping
@@ -65,7 +66,7 @@ GIB = 1024**3
 
 
 class FakeClock:
-    """A clock that moves when told; `monotonic` moves with it."""
+    """A clock that moves only with `advance`; `monotonic` moves with it."""
 
     def __init__(self, now: float = 1_000_000.0) -> None:
         self._now = now
@@ -131,13 +132,13 @@ def a_node(
 
 
 def with_overlay(node: Node, number: int = 1, **of_path: Any) -> Node:
-    """Return the node as one that carries networks; further keywords are members of its `DataPath`."""
+    """Return the node with overlay networking enabled; further keywords are fields of its `DataPath`."""
     path = DataPath(**{"address": f"192.0.2.{number % 256}", "mtu": 1500, "has_overlay": True, **of_path})
     return replace(node, number=number, description=replace(node.description, data_path=path))
 
 
 def a_network(id: str = "net", subnet: str = "10.0.0.0/20", *, is_going: bool = False, **of_spec: Any) -> Network:
-    """Return a network named after its id; further keywords are members of its spec."""
+    """Return a network named after its id; further keywords are fields of its spec."""
     subnets = (Subnet(subnet, gateway=str(IPv4Network(subnet)[1])),)
     return Network(id=id, version=1, spec=NetworkSpec(**{"name": id, **of_spec}), subnets=subnets, is_going=is_going)
 

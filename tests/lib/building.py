@@ -1,4 +1,4 @@
-"""A runtime with the real store of images and the image `base`, and builds on it by the command line's own client."""
+"""A runtime daemon with the real image store and the image `base`, which runs builds through the CLI's build client."""
 
 import io
 import json
@@ -23,7 +23,7 @@ Files = Mapping[str, str | bytes]
 
 @dataclass
 class Built:
-    """`files`: of the result, by name."""
+    """The progress and result of a build. `files` are the result's files, by name."""
 
     result: pb.BuildResult = field(default_factory=pb.BuildResult)
     news: list[pb.BuildNews] = field(default_factory=list)
@@ -41,7 +41,7 @@ class Built:
 
     @property
     def done(self) -> list[str]:
-        """The instructions that have made a layer anew."""
+        """The instructions that built a new layer."""
         names = {each.step: each.instruction for each in self.news if each.name and each.instruction}
         done = [names.get(each.step, "FROM") for each in self.news if each.kind == pb.BuildNews.DONE]
         return [each for each in done if not each.startswith("FROM")]
@@ -123,7 +123,7 @@ class BuildHost(RuntimeHost):
         return await self.builder.ImportImage(inputs())
 
     def halves(self) -> list[Path]:
-        """What a build has only while it runs."""
+        """Return the paths that exist only while a build runs."""
         patterns = ("build/scratch/*", "layers/.new-*", "recipes/.new-*", "containers/build-*")
         return [path for pattern in patterns for path in self.paths.runtime.glob(pattern)]
 

@@ -1,6 +1,7 @@
-"""A client of BuildKit's protocols that goes about a build as buildx does, and can be made to misbehave.
+"""A BuildKit client that runs a build as buildx does, and can be made to misbehave.
 
-It shares the engine's messages: that their numbers are BuildKit's is for the stock clients to show.
+It shares the engine's message definitions, so only tests with stock clients prove that the field numbers are
+BuildKit's.
 """
 
 import asyncio
@@ -28,7 +29,7 @@ Packet = kit.Packet
 
 @dataclass
 class Side:
-    """What the session offers. Its directories are listed whole, whatever is asked: a text of None is a directory."""
+    """The services that the session offers. Directories are always listed in full; a content of None is a directory."""
 
     directories: dict[str, Mapping[str, bytes | None]]
     secrets: Mapping[str, bytes] = field(default_factory=dict)

@@ -1,4 +1,4 @@
-"""A manager as far as its CA goes: real store, writer and servicers, on real ports with real TLS."""
+"""The CA part of a manager: real store, writer and servicers, on real ports with real TLS."""
 
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

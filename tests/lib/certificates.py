@@ -18,7 +18,7 @@ DAY = datetime.timedelta(days=1)
 
 
 class CertificateMaker:
-    """One root; `issue` writes a node's directory as the product keeps it."""
+    """One root CA; `issue` writes a node's certificate directory in the product's layout."""
 
     def __init__(self, cluster_id: str = "cluster-1", *, root_name: str = "") -> None:
         self.cluster_id = cluster_id
@@ -40,9 +40,9 @@ class CertificateMaker:
         addresses: Sequence[str] = (),
         days_ago: int = 0,
     ) -> Path:
-        """`addresses` are for foreign software that checks them; ours knows nodes by what they are.
+        """`addresses` are for third-party software that checks them; pyswarm identifies nodes by identity, not address.
 
-        It is valid for a day before and after `days_ago`.
+        The certificate is valid for a day before and after `days_ago`.
         """
         key = ec.generate_private_key(ec.SECP256R1())
         name = subject(NodeIdentity(node_id, role, cluster_id or self.cluster_id))
@@ -80,7 +80,7 @@ def _builder(
 
 
 def insecure_client_context() -> ssl.SSLContext:
-    """A client that trusts anybody and shows no certificate."""
+    """A client context that trusts any server and presents no certificate."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
     context.verify_mode = ssl.CERT_NONE

@@ -1,4 +1,4 @@
-"""Real machines for the fake of Azure. They get its customData by cloud-init's NoCloud, and all else as on Azure."""
+"""QEMU machines for the fake Azure. They get its customData through cloud-init's NoCloud, and all else as on Azure."""
 
 import json
 from collections.abc import Callable, Iterator

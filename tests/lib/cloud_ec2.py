@@ -1,4 +1,4 @@
-"""Real machines for the instances of the mock of AWS. cloud-init takes them for those of EC2."""
+"""QEMU machines for the instances of the AWS mock. cloud-init detects them as EC2 instances."""
 
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager

@@ -1,4 +1,4 @@
-"""Real machines for those that a cloud's mock lists, and the administrator who deploys to it."""
+"""Run a QEMU machine for each instance that a cloud mock lists, and run `pyswarm deploy` against the mock."""
 
 import json
 import os
@@ -24,7 +24,7 @@ def tell(line: str) -> None:
 
 
 def until(what: str, look: Callable[[], Any]) -> Any:
-    """Return what `look` finds, once it does. Emulated machines that share two processors need much patience."""
+    """Poll until `probe` returns a result. The timeout is long because the emulated machines share two processors."""
     deadline = time.monotonic() + _WAIT_SECONDS
     while not (found := look()):
         assert time.monotonic() < deadline, f"after {_WAIT_SECONDS} s still not: {what}"
@@ -33,13 +33,15 @@ def until(what: str, look: Callable[[], Any]) -> Any:
 
 
 class Fleet(ExitStack):
-    """Switches a machine on when `listed` has its name, and scraps it when not. `listed` says how each is made."""
+    """Boots a machine when its name appears in `listed`, and destroys it when the name is gone. `listed` gives each
+    one's factory.
+    """
 
     def __init__(self, listed: Callable[[], Mapping[str, Callable[[], CloudMachine]]]) -> None:
         super().__init__()
         self.machines: dict[str, CloudMachine] = {}
         self.boots: dict[str, Future[float]] = {}
-        """The seconds from power to a ready node. No command is to be run in a machine before they are known."""
+        """Seconds from power-on to a ready node. Do not run commands in a machine before this is known."""
         self._listed = listed
         self._ending = threading.Event()
         self._threads = ThreadPoolExecutor(32)
@@ -71,7 +73,7 @@ class Fleet(ExitStack):
 
 
 class Administrator:
-    """Has a key, and `pyswarm deploy` for one deployment. `environment` leads that to the mock."""
+    """Runs `pyswarm deploy` for one deployment, with its own key. `environment` points the command to the mock."""
 
     name = "shop"
 
@@ -82,7 +84,7 @@ class Administrator:
         self._environment = {**own, **environment}
 
     def deploy(self, *words: str | Path) -> None:
-        """Run a command that changes something, and show what it says meanwhile."""
+        """Run a command that changes something, and show its output as it runs."""
         tell(f"pyswarm deploy {' '.join(map(str, words))}")
         self._run(*words, "--name", self.name, "--yes", *([] if words[0] == "down" else ["--timeout", "30m"]))
 

@@ -1,4 +1,4 @@
-"""A machine of the cloud of cloud_network.py: QEMU, which emulates its processor, and a bare Debian with cloud-init."""
+"""A machine on the simulated cloud network: a minimal Debian with cloud-init, under QEMU's processor emulation."""
 
 import socket
 import subprocess
@@ -22,23 +22,23 @@ _KERNEL_WORDS = (
     "tsc=reliable no_timer_check nowatchdog audit=0 cryptomgr.notests systemd.default_timeout_start_sec=900 "
     "systemd.default_device_timeout_sec=900 " + " ".join(f"systemd.mask={unit}" for unit in _LEFT_OFF)
 )
-"""Without what costs an emulated processor time, and with patience for it."""
+"""Disables what is slow on an emulated processor, and raises timeouts."""
 _AS_CLOUD_IMAGES = "manage_etc_hosts: true\n"
 _DATA_BYTES = 2 << 30
 _ENDS_OF_A_BOOT = ("this machine is a node", "this machine is no node", "this machine has failed")
 
 _SLOW_CONSENSUS = "[raft]\nheartbeat-seconds = 2.0\nelection-seconds = [20.0, 40.0]\n"
-"""An emulated processor that starts a program is silent for longer than a node may usually be."""
+"""While an emulated processor starts a program, a node can miss heartbeats for longer than the default timeout."""
 
 
 def as_ec2() -> list[str]:
-    """Return the firmware's words by which cloud-init knows a machine of EC2."""
+    """Return the firmware arguments by which cloud-init detects EC2."""
     serial = f"ec2{str(uuid.uuid4())[3:]}"
     return [f"type=1,manufacturer=Amazon EC2,serial={serial},uuid={serial}"]
 
 
 def as_nocloud(url: str) -> list[str]:
-    """Return those by which it fetches `user-data` and `meta-data` below a URL."""
+    """Return the firmware arguments that make cloud-init fetch `user-data` and `meta-data` below a URL."""
     return [f"type=1,serial=ds=nocloud-net;s={url}"]
 
 
@@ -97,7 +97,7 @@ class CloudMachine(Machine):
     def seconds_to_be_a_node(self) -> float:
         """Return how long it took from power to a node that is ready, once it is one."""
         deadline = time.monotonic() + 3600
-        # By its console: each question would cost an emulated processor's time.
+        # Read the console: each command would cost time on the emulated processor.
         while not any(words in self.console for words in _ENDS_OF_A_BOOT):
             assert self._process is not None, "it was switched off"
             assert self._process.poll() is None, self.console[-2000:]

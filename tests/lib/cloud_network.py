@@ -1,4 +1,4 @@
-"""The network of a cloud that is none: a namespace with a bridge, DHCP, and the metadata service's address.
+"""A simulated cloud network: a namespace with a bridge, DHCP, and the metadata service's address.
 
 The calling thread moves into the namespace, and so does all that it starts. No packet leaves it.
 """
@@ -30,7 +30,7 @@ def ip(*words: str) -> None:
 
 
 def mac_of(address: str) -> str:
-    """A card's address holds the one that DHCP is to give it."""
+    """The MAC address encodes the IP address that DHCP will assign."""
     return f"52:54:{IPv4Address(address).packed.hex(':')}"
 
 
@@ -73,7 +73,7 @@ def cloud_network() -> Iterator[None]:
 
 
 def plug(card: str, *, address: str, public_address: str) -> None:
-    """Make a machine's card. What is sent to its public address comes to it, as in a cloud."""
+    """Create a machine's network interface. Traffic to its public address reaches it, as in a cloud."""
     ip("tuntap", "add", card, "mode", "tap")
     ip("link", "set", card, "master", BRIDGE, "up")
     ip("address", "replace", f"{_router_of(address)}/32", "dev", BRIDGE)

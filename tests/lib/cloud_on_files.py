@@ -1,6 +1,7 @@
-"""`python cloud_on_files.py FOLDER NAME ROLE ADDRESS`: a lab host lives as a cloud's machine, in a hurry.
+"""Run a lab host as a cloud machine, with short intervals: `python cloud_on_files.py FOLDER NAME ROLE ADDRESS`.
 
-Its cloud is FOLDER: a file for each key and secret. `NAME/notice` gives notice; the template hears `NAME/signal`.
+FOLDER acts as the cloud, with a file for each key and secret. `NAME/notice` gives a termination notice; the signal for
+the template goes to `NAME/signal`.
 """
 
 import asyncio

@@ -1,6 +1,6 @@
-"""A cloud and its nodes in memory, on which the real `Machine` runs: every call is a place to be overtaken or to die.
+"""An in-memory cloud and its nodes, on which the real `Machine` runs. At every call it can be preempted or crash.
 
-Calls to the cloud fail before or after they have taken effect, and readings may be old.
+Cloud calls fail before or after they take effect, and reads may be stale.
 """
 
 import random
@@ -24,7 +24,7 @@ STALE_SECONDS = 5.0
 
 @types.coroutine
 def _turn() -> Generator[None, None, None]:
-    """Let others go on: `World.step` and an event loop both understand a bare yield."""
+    """Let other hosts run: `World.step` and an event loop both understand a bare yield."""
     yield
 
 

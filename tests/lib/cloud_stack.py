@@ -1,4 +1,4 @@
-"""What the tests with machines run there: a stack that answers, and a later package to upgrade to."""
+"""The workload of the cloud machine tests: a web stack, and a newer package to upgrade to."""
 
 import json
 import re

@@ -54,7 +54,7 @@ class Replica:
 
 
 class Cluster:
-    """A formed lab with verbs that tests read well with."""
+    """A formed lab cluster, with convenience methods for tests."""
 
     def __init__(self, lab: Lab) -> None:
         self.lab = lab
@@ -100,7 +100,7 @@ class Cluster:
         running = self.running()
         if len(running) != replicas or {replica.image for replica in running} != {f"{REGISTRY}/web:1"}:
             return False
-        # A host that was just booted may not have told yet which of its tasks went down with it.
+        # A host that just booted may not have reported yet which of its tasks went down with it.
         return {replica.id for replica in running} <= {id for host in self.up() for id in self.containers(host)}
 
     def remove_web(self) -> None:
@@ -122,7 +122,7 @@ class Cluster:
         self.until(lambda: all(self.nodes(on=name) for name in self.managers()), "every manager to answer")
         self.has_recovered = True
 
-    # -- seeing
+    # -- observing
 
     def up(self) -> list[LabHost]:
         return [host for host in self.lab.hosts.values() if host.is_running]
@@ -157,7 +157,7 @@ class Cluster:
             try:
                 stored = json.loads(file.read_text())
             except FileNotFoundError:
-                continue  # it was removed in this moment
+                continue  # it was just removed
             if _is_alive(host, stored["pid"], stored["start_ticks"]):
                 found[file.parent.name] = stored["pid"]
         return found
@@ -192,7 +192,7 @@ def by_host(replicas: list[Replica]) -> Counter[str]:
 
 
 def _is_alive(host: LabHost, pid: int, start_ticks: int) -> bool:
-    """Whether the very process lives: by pid and start time, as the host itself counts them."""
+    """Whether this exact process is alive, by pid and start time as the host counts them."""
     stat = host.run("cat", f"/proc/{pid}/stat", check=False).stdout
     fields = stat.rpartition(")")[2].split()
     return bool(fields) and fields[0] not in "ZX" and int(fields[19]) == start_ticks

@@ -1,6 +1,6 @@
-"""What every `Consensus` must do: run against the engine, alone and in company, and against the fake.
+"""Conformance suite for `Consensus`: runs against the engine, with one member and with several, and against the fake.
 
-A subclass gives the fixture `group`, a `Group` whose `leader` leads and is ready.
+A subclass provides the fixture `group`, a `Group` whose `leader` leads and is ready.
 """
 
 import asyncio
@@ -20,7 +20,7 @@ class Group:
     ledger: Ledger
     """The leader's state machine."""
     new_member: Callable[[], Awaitable[Member]]
-    """Make somebody who can be added."""
+    """Create a member that can be added."""
 
 
 class ConsensusSuite:

@@ -66,7 +66,7 @@ def boot_ours(lab: Lab, name: str, *, with_tls: bool = True) -> LabHost:
 
 
 def boot_dockerd(lab: Lab, name: str) -> LabHost:
-    """With its bridge and its rules, as it comes. The host's pyswarmd is idle and serves no API."""
+    """Boot dockerd with its default bridge and firewall rules. The host's pyswarmd is idle and serves no API."""
     host = lab.host(name)
     files = _certificates(host)
     host.extra_config = "[docker-api]\nenabled = false\n"
@@ -99,7 +99,7 @@ def inside(host: LabHost, path: Path) -> Path:
 
 
 def _dockerds_cgroup(lab: Lab, name: str) -> str:
-    """Beside the host's own, which has our runtime's rules for devices."""
+    """A sibling of the host's cgroup, which has our runtime's device rules."""
     return f"{cgroup_parent(lab.plan.name, name)}.docker"
 
 

@@ -1,7 +1,7 @@
-"""Docker Swarm as Debian ships it, on this one machine: the peer that our services are measured beside.
+"""Run Debian's Docker Swarm on this machine, as the baseline for service benchmarks.
 
-dockerd and all that it starts live in namespaces of their own (processes, network, mounts), which end with its first
-process. Unless it `has_rules`, as it has by default, it sets up no firewall, which spares it work.
+dockerd and all that it starts run in separate namespaces (processes, network, mounts), which end with its first
+process. With `has_rules` off (it is on by default) it sets up no firewall, which saves it work.
 """
 
 import http.client
@@ -39,7 +39,7 @@ class DockerSwarm:
         joins: "DockerSwarm | None" = None,
         has_rules: bool = False,
     ) -> None:
-        """It is plugged into a lab's `switch` as our hosts are. With `joins` it is a worker of that one's cluster."""
+        """It is connected to a lab's `switch` as our hosts are. With `joins` it becomes a worker in that swarm."""
         number = int(joins is not None)
         own = _ADDRESSES[number]
         self._folder = folder
@@ -59,7 +59,7 @@ class DockerSwarm:
         try:
             self._until(self._answers, "dockerd to answer", _READY_SECONDS)
             switch.plug_in(f"docker{number}", self._daemon.pid, f"{own}/{PREFIX_LENGTH}")
-            # It tries to pull the image of each task: without a way out that fails at once, and not after a while.
+            # It tries to pull each task's image: without an outbound route that fails at once instead of timing out.
             no_way_out = ["ip", "route", "delete", "default"]
             subprocess.run(["nsenter", "--target", str(self._daemon.pid), "--net", *no_way_out], check=True)
             if joins is None:

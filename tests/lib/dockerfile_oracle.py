@@ -1,4 +1,4 @@
-"""A Dockerfile as our parser reads it and as BuildKit's own does, in one form; None for one that is refused."""
+"""Parse a Dockerfile with our parser and with BuildKit's into one comparable form; None if it is rejected."""
 
 import dockerfile as oracle
 
@@ -7,7 +7,7 @@ from pyswarm.proto.codec.dockerfile.place import InvalidDockerfile
 
 
 def ours(text: str) -> list[tuple[object, ...]] | None:
-    """Without the heredocs of triggers, which the oracle passes over but does not tell."""
+    """Omits the heredocs of triggers, which the oracle skips without reporting them."""
     try:
         found = read_lines(text).instructions
     except InvalidDockerfile:

@@ -1,4 +1,4 @@
-"""The parsers of Dockerfiles and of what builds are told, for `parser_shapes`."""
+"""The parsers of Dockerfiles and build options, for `parser_shapes`."""
 
 from pyswarm.cli.flags import build
 from pyswarm.proto.codec.dockerfile import addresses, flags, instructions, lines, patterns, values, words
@@ -39,4 +39,4 @@ LINES = {
     "many heredocs": "RUN <<E{0}\nx\nE{0}\n",
     "many continued lines": "RUN a{0} \\\n# b\n",
 }
-"""What a long Dockerfile has over and over."""
+"""Fragments that are repeated to make a long Dockerfile."""

@@ -1,4 +1,4 @@
-"""The doors of a daemon on real sockets with real TLS, and a servicer behind them that says who came in."""
+"""A daemon's gRPC listeners on real sockets with real TLS, and a servicer that records its callers."""
 
 import asyncio
 from collections.abc import AsyncIterator, Callable, Sequence
@@ -103,7 +103,7 @@ async def serving(
 
 
 class Relay:
-    """A stretch of network: hands bytes on between its own address and another, until it is cut."""
+    """A TCP proxy that forwards bytes to another address until it is cut."""
 
     def __init__(self, target: str) -> None:
         self._target = target.rpartition(":")

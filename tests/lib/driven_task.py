@@ -1,4 +1,4 @@
-"""One task's controller that runs against fakes, and what it reported: for the tests of the agent."""
+"""Run one task's controller against fakes and record the statuses it reports, for the agent's tests."""
 
 import asyncio
 from collections.abc import Sequence
@@ -24,7 +24,7 @@ WEB = a_service("web")
 
 
 class Driven:
-    """A controller that runs, what it reported, and the world it works on."""
+    """A running controller, the statuses it reported, and its fake dependencies."""
 
     def __init__(self, directory: Path) -> None:
         self.runtime, self.network, self.journal = FakeRuntime(), FakeNetwork(), Journal(directory)
@@ -37,7 +37,7 @@ class Driven:
         self.running: asyncio.Task[None] | None = None
 
     def make(self, held: Sequence[Holding] = ()) -> TaskController:
-        """`held` is what its task may hold, if not what any task does."""
+        """`held` replaces the default task resources."""
         at = Workplace(
             runtime=self.runtime,
             images=Images(self.runtime),

@@ -1,10 +1,11 @@
-"""An engine in the test's own event loop, in front of whatever daemons run under a root, and a small client of it.
+"""Run the Docker API server in the test's event loop, in front of the daemons under a root, with a small HTTP client.
+
 
     async with running_engine(host.paths) as engine:
         assert (await engine.ask("GET", "/containers/json?all=1")).json == []
         done = await engine.docker("ps", "-a")
 
-Clients that block (docker-py at `engine.host`) belong into `asyncio.to_thread`.
+Run blocking clients (docker-py at `engine.host`) in `asyncio.to_thread`.
 """
 
 import asyncio
@@ -49,7 +50,7 @@ class Heard:
 
 
 class EngineClient:
-    """Of an engine at any unix socket; `folder` takes the docker command's settings."""
+    """A client for an engine at any unix socket; `folder` holds the docker CLI's configuration."""
 
     def __init__(self, socket_path: Path, folder: Path) -> None:
         self.socket = socket_path
@@ -65,7 +66,7 @@ class EngineClient:
     async def asking(
         self, method: str, target: str, body: Any = None, headers: Mapping[str, str] = {}
     ) -> AsyncIterator[tuple[Heard, AsyncIterator[bytes]]]:
-        """Yield the head as soon as it is there, and the body's pieces as they come."""
+        """Yield the response head as soon as it arrives, and the body's chunks as they come."""
         is_json = body is not None and not isinstance(body, bytes)
         data = json.dumps(body).encode() if is_json else body or b""
         typed = {"Content-Type": "application/json"} if is_json else {}

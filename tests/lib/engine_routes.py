@@ -1,4 +1,4 @@
-"""Routes that need no daemon, one for each kind of answer: what the tests of the wire talk to."""
+"""Routes that need no daemon, one for each kind of response, for the tests of the HTTP layer."""
 
 import asyncio
 from collections.abc import AsyncGenerator
@@ -22,10 +22,10 @@ from pyswarm.proto import errors
 
 routes = Routes()
 ended: dict[str, asyncio.Event] = {}
-"""By a stream's name: set when it has been let go of."""
+"""By stream name: set when the stream has been closed."""
 
 made: dict[str, int] = {}
-"""By a stream's name: how many pieces it has been asked for."""
+"""By stream name: how many chunks have been requested from it."""
 
 
 def router() -> Router:

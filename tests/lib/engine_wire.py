@@ -1,4 +1,4 @@
-"""An engine on a unix socket and on a port of loopback, and a client that sends raw bytes and can end its half."""
+"""An engine on a unix socket and on a loopback port, and a client that sends raw bytes and can half-close."""
 
 import asyncio
 import socket
@@ -44,7 +44,7 @@ def node_of(ca: ClusterCA, root: Path) -> NodePaths:
 
 
 def client_context(ca: ClusterCA, *files: Path, newest: ssl.TLSVersion = ssl.TLSVersion.TLSv1_3) -> ssl.SSLContext:
-    """`files`: the certificate that it shows and its key, if any."""
+    """`files`: the client certificate and its key, if any."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.load_verify_locations(cadata=ca.root.certificate_pem)
     context.maximum_version = newest
@@ -91,13 +91,13 @@ class RawClient:
 
     def send(self, data: bytes) -> None:
         if self._tls is not None and data:
-            with suppress(ssl.SSLError):  # it was refused, which shows in what it hears
+            with suppress(ssl.SSLError):  # the connection was refused, which shows in what the client receives
                 self._tls.write(data)
             data = self._out.read()
         self._writer.write(data)
 
     def end_half(self) -> None:
-        """As Go does: with TLS by close_notify alone."""
+        """Half-close as Go does: with TLS, by close_notify alone."""
         if self._tls is None:
             self._writer.write_eof()
         else:

@@ -1,6 +1,6 @@
-"""What both executors must do, each case in a process of its own: `python executor_cases.py CASE native|python`.
+"""Conformance cases for both executors, each run in its own process: `python executor_cases.py CASE native|python`.
 
-Little is imported, as in the spawner.
+Few modules are imported, as in the spawner.
 """
 
 import errno
@@ -364,7 +364,7 @@ def nothing_of_a_life_is_left_in_our_process() -> None:
     lives(20)
     before = settled()
     lives(200)
-    # One life left behind would be 25 pages, two hundred 5,000.
+    # One leaked run would be 25 pages, two hundred 5,000.
     assert settled() - before < 500
 
 

@@ -1,7 +1,7 @@
-"""A control API in memory, on a real unix socket behind the real gate, for tests of its clients.
+"""An in-memory control API, on a real unix socket with real authorization, for tests of its clients.
 
-It keeps objects in dictionaries and changes them when told. `on_write` holds what shall happen after the next
-write: one step after each time a client has looked, so that a client that follows sees every step, without sleeps.
+It stores objects in dictionaries and changes them on request. `on_write` holds the steps that follow the next write:
+one step runs after each client read, so a polling client sees every step, without sleeps.
 """
 
 import asyncio
@@ -305,7 +305,9 @@ class FakeControl(control_pb2_grpc.ControlServicer):
 
 
 class FakeNetworks(networks_pb2_grpc.NetworksServicer):
-    """Tells what the control has; what managers decide about networks is tried on a whole one (live_manager.py)."""
+    """Serves the fake control's networks; the managers' network decisions are tested on a full manager
+    (live_manager.py).
+    """
 
     def __init__(self, control: FakeControl) -> None:
         self._control = control

@@ -1,7 +1,7 @@
-"""Machines and their cluster in memory, on a virtual clock, behind the port of `pyswarm deploy`.
+"""A fake provider for `pyswarm deploy`: in-memory machines and their cluster, on a virtual clock.
 
-It fails the test when a step costs the quorum, or deletes a machine whose node was not drained and removed. A restarted
-node is away for some seconds, during which the managers still call it ready, as real ones do.
+It fails the test when a step loses the quorum, or deletes a machine whose node was not drained and removed. A restarted
+node is unreachable for some seconds, during which the managers still report it ready, as real ones do.
 """
 
 import json
@@ -109,7 +109,7 @@ class World:
     nodes: dict[str, FakeNode] = field(default_factory=dict)
     done: list[str] = field(default_factory=list)
     interrupt_at: int | None = None
-    """Ctrl-C comes when so many things have been done."""
+    """Simulate Ctrl-C after this many operations."""
     stillborn: Sequence[str] = ()
     undeletable: Sequence[str] = ()
 

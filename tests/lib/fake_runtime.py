@@ -1,4 +1,4 @@
-"""A runtime and a network for the agent's tests: they keep containers in memory and do what a test tells them."""
+"""A fake runtime and network for the agent's tests, with in-memory containers that the test controls."""
 
 import asyncio
 import socket
@@ -18,8 +18,8 @@ class FakeRuntime:
     """Implements `worker.runtime.port.RuntimePort`.
 
     `failures` maps a method's name to the error its next call raises. `on_start` runs between a container's start and
-    the answer that it was started. `told` are the observers of changes. `exec_answer` is how what is executed ends;
-    `reported` is what was told of containers' health.
+    the response to the start call. `observers` are called for each change. `exec_answer` is the result of an exec;
+    `reported` holds the container health reports.
     """
 
     def __init__(self) -> None:
@@ -27,7 +27,7 @@ class FakeRuntime:
         self.failures: dict[str, SwarmError] = {}
         self.calls: list[str] = []
         self.called = asyncio.Event()
-        """Set anew by each call; whoever waits clears it."""
+        """Set by each call; the waiter clears it."""
         self.told: list[Callable[[pb.Container], None]] = []
         self._watched_by: list[asyncio.Queue[pb.Container | None]] = []
         self.on_start: Callable[[str], None] | None = None
@@ -43,7 +43,7 @@ class FakeRuntime:
             raise failure
 
     def change(self, container_id: str, state: "pb.ContainerState", *, exit_code: int = 0) -> pb.Container:
-        """Move a container to another state and tell whoever watches."""
+        """Move a container to another state and notify the observers."""
         fresh = pb.Container()
         fresh.CopyFrom(self.kept[container_id])
         fresh.state, fresh.exit_code = state, exit_code
@@ -130,7 +130,9 @@ class FakeRuntime:
 
 
 class FakeNetwork:
-    """What an agent needs of `Networks`: who has joined, published ports by task, and the news it was given."""
+    """The part of `Networks` that an agent needs. Records joined tasks, published ports by task, and the updates
+    received.
+    """
 
     def __init__(self) -> None:
         self.attached: set[str] = set()
@@ -140,7 +142,7 @@ class FakeNetwork:
         self.is_in_force.set()
 
     async def keep(self) -> None:
-        """Nobody takes anything away."""
+        """There is nothing to repair."""
 
     def take(self, news: News) -> None:
         self.news.append(news)

@@ -1,4 +1,4 @@
-"""pyswarmd's socket with answers made up by a test: one JSON object a line each way."""
+"""A fake of pyswarmd's socket with scripted responses: one JSON object per line in each direction."""
 
 import contextlib
 import json

@@ -1,4 +1,4 @@
-"""A bus with a systemd on it, as far as scopes go: it says what the real one says (tests/vm), and moves no process."""
+"""A fake D-Bus with systemd's scope API. It responds as the real one does (tests/vm), but moves no process."""
 
 import socket
 import threading
@@ -14,8 +14,9 @@ _JOB = "/org/freedesktop/systemd1/job/77"
 
 
 class FakeSystemd:
-    """`scopes` are those there are, with their properties; one that is to fail does so with `result`; with None, nobody
-    hears what becomes of it."""
+    """`scopes` are the existing scopes, with their properties. A scope that is to fail does so with `result`; with
+    None, no result is ever signalled.
+    """
 
     def __init__(self, path: Path) -> None:
         self.scopes: dict[str, dict[str, Any]] = {}

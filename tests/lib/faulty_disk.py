@@ -31,7 +31,7 @@ class FaultyDisk(RealDisk):
 
     @property
     def has_system_descriptors(self) -> bool:  # type: ignore[override]
-        """Only as long as it is well: nobody but this class can hold a sync up or fail it."""
+        """True only while no fault is set: only this class can delay a sync or fail it."""
         return self._may_sync.is_set() and not self._errno
 
     def stalled(self) -> AbstractContextManager[None]:
@@ -39,7 +39,7 @@ class FaultyDisk(RealDisk):
         return _held(self._may_sync)
 
     def unreadable(self) -> AbstractContextManager[None]:
-        """No read returns within, and whoever reads on the event loop is told so; those under way return at the end."""
+        """Block reads within the context, and fail any read on the event loop; pending reads return at the end."""
         return _held(self._may_read)
 
     def fail_with(self, errno: int) -> None:

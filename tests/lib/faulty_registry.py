@@ -1,4 +1,4 @@
-"""A registry that misbehaves as it is told: what real ones do once in a while, on demand."""
+"""A fake registry that reproduces the occasional faults of real ones on demand."""
 
 import asyncio
 import ssl
@@ -12,7 +12,7 @@ from lib.oci_images import MadeImage
 from multidict import CIMultiDict
 
 SIGNED = "credential=key%2F2026%2Fs3&signature=a%2Fb%2Bc%3D%7E"
-"""What follows the address of a blob that is elsewhere: as it was sent, to the letter, or it is refused."""
+"""The suffix of a redirected blob's URL. It must come back unchanged, or the request is refused."""
 
 
 @dataclass
@@ -22,34 +22,34 @@ class FaultyRegistry:
     image: MadeImage
     host: str = ""
     failures: int = 0
-    """So many first requests are answered with status 503."""
+    """This many initial requests get status 503."""
     cut_blobs: int = 0
-    """So many blobs end in their middle with the connection."""
+    """This many blob downloads are disconnected halfway."""
     stalled_blobs: int = 0
-    """So many blobs stop in their middle and keep the connection."""
+    """This many blob downloads stall halfway, with the connection open."""
     corrupt: str = ""
     """A blob of this digest has one byte changed."""
     knows_ranges: bool = True
     token: str = ""
     """Requests must carry it; it is given out at /token."""
     gives_tokens: bool = True
-    """Otherwise those it gives are not valid."""
+    """Otherwise the tokens it issues are invalid."""
     login: str = ""
-    """`user:password` in base64, without which no token is given out; no token: what requests must show themselves."""
+    """`user:password` in base64, required to get a token. Without a token, requests must carry it themselves."""
     token_failures: int = 0
-    """So many first requests for a token are answered with status 503."""
+    """This many initial token requests get status 503."""
     redirects: bool = False
-    """Blobs are elsewhere, where tokens must not be sent."""
+    """Blobs are redirected to another origin, to which tokens must not be sent."""
     challenges: tuple[str, ...] = ()
-    """What it says instead of its own challenge for a token; `HOST` stands for its address."""
+    """Replaces the default token challenge; `HOST` stands for the registry's address."""
     identity_token: str = ""
     """With it, and in no other way, a token is given out."""
     busy_seconds: int = 0
-    """So long, from its first request on, it answers that it has too many; who asks earlier than told waits anew."""
+    """Rate-limit for this long from the first request on. A client that retries too early must wait again."""
     hasty: int = 0
-    """How many asked earlier than told."""
+    """How many requests were retried too early."""
     slow_seconds: float = 0.0
-    """So long a blob takes to begin."""
+    """The delay before a blob download begins."""
     on_manifest: Callable[[], None] | None = None
     """Called when a manifest was asked for."""
     seen: Counter[tuple[int, str]] = field(default_factory=Counter)

@@ -1,10 +1,11 @@
-"""How work grows with what it is given: counted in steps, so that a busy machine changes nothing.
+"""Measure how work grows with input size. It counts steps instead of time, so machine load does not matter.
+
 
     assert growth(lambda size: partial(parse_reference, "a/" * size)) <= GROWTH_MAX
 
-A step is a line of Python that is executed, also within a comprehension; a call of a method in C that goes through its
-whole object (`list.index`, `str.split`) counts by the object's length, a pattern by the characters it tries. What stays
-unseen: `in` a list, `str.find`, which may begin anywhere, slices, and sums of texts and tuples.
+A step is an executed line of Python, also within a comprehension. A C method that scans its whole object (`list.index`,
+`str.split`) counts as the object's length, and a regular expression as the characters it tries. Not counted: `in` on a
+list, `str.find` (which may begin anywhere), slices, and concatenation of strings and tuples.
 """
 
 import re
@@ -23,7 +24,7 @@ GROWTH_MAX: Final = log10(13)
 
 SIZES: Final = (1_000, 3_000, 10_000)
 STEPS_MAX: Final = 5_000_000
-"""What takes more has lost already, and is not waited for."""
+"""Work that takes more steps has already failed and is aborted."""
 
 STEPS_LEAST: Final = 4
 
@@ -86,7 +87,7 @@ def steps_of(work: Callable[[], object], *, most: int = STEPS_MAX) -> int:
 
 @contextmanager
 def _patterns_counted(count: Callable[[int], None]) -> Iterator[None]:
-    """Have the product's patterns tell what they do: those of its modules, and those written where they are used."""
+    """Count the steps of the product's regular expressions, both module-level and inline ones."""
     compiled = re._compile  # type: ignore[attr-defined]
     places = [
         (module.__dict__, name, value)

@@ -1,7 +1,7 @@
-"""A node of ours, Debian's dockerd, podman and skopeo around one docker-registry, each with a store of its own.
+"""A pyswarm node, Debian's dockerd, podman and skopeo around one docker-registry, each with its own image store.
 
-The others live in the lab's switch, from where there is no way out: to them the registry is on the loopback. What they
-would write to the machine's own folders goes to file systems that end with them.
+The third-party tools run in the lab's switch namespace, which has no outbound route; they reach the registry on
+loopback. What they would write to the machine's directories goes to file systems that end with them.
 """
 
 import os
@@ -28,8 +28,9 @@ _APART = (
 
 @dataclass(frozen=True)
 class Tool:
-    """A command line. `registry` is what it calls the registry, `plain` how it is told to do without TLS; `daemons`
-    gives the folders in /proc of the processes that do its work."""
+    """A command-line tool. `registry` is its name for the registry, `plain` its options to disable TLS; `daemons` gives
+    the /proc directories of the processes that do its work.
+    """
 
     name: str
     words: Sequence[str]

@@ -1,8 +1,8 @@
-"""End a daemon by SIGKILL at a chosen step of its work, for tests of what it leaves behind.
+"""Kill a daemon with SIGKILL at a chosen step of its work, for tests of what it leaves behind.
 
-Steps are what an audit hook sees: files opened, made, renamed, removed, messages and signals sent; each of the system
-calls that are made together (`kernel/calls.py`); and the moment when a container that waits is let go. The daemon knows
-nothing of this. They count from one SIGUSR2 to the next, which writes the number of steps to standard error.
+Steps are what an audit hook sees: files opened, created, renamed or removed, messages and signals sent; each system
+call of a batch (`kernel/calls.py`); and the release of a waiting container. The daemon is unaware of this. Steps are
+counted from one SIGUSR2 to the next, which writes their number to standard error.
 """
 
 import os
@@ -41,7 +41,7 @@ class _Killer:
         self._steps += 1
 
     def make_calls(self, together: list[calls.Call]) -> list[int]:
-        """Make calls that are made together, but no more than may be made."""
+        """Run a batch of system calls, but only up to the step at which to die."""
         if not self._armed:
             return self._make_calls(together)
         if self._steps <= self._at < self._steps + len(together):
@@ -65,9 +65,10 @@ class _Killer:
 
 
 def install(*, only_changes: bool = False) -> None:
-    """Watch our steps if the environment names one to die at; -1 only counts.
+    """Count steps if the environment names one to die at; -1 only counts.
 
-    `only_changes`: to read is no step, since who dies there leaves the same as at the next one."""
+    With `only_changes`, reads are not steps: dying at a read leaves the same state as dying at the next step.
+    """
     if (at := os.environ.get(VARIABLE)) is not None:
         killer = _Killer(int(at), only_changes)
         sys.addaudithook(killer.on_event)

@@ -2,10 +2,10 @@
 
 SOURCE is a reference or an archive; for a push it is an archive whose image is named after a registry.
 
-One child for each step: it is killed right before it, in a folder of its own (`FOLDER/0`, `FOLDER/1`, …), until a
-child lives to the end. Steps are seen by an audit hook, so that the store knows nothing of this. Prints a line for each
-child that was killed: its folder, and how many things it had renamed into their places. That tells how far it got. The
-number of its step does not, since bytes from a registry arrive in more pieces in one run than in the next.
+There is one child for each step, killed right before that step, in its own folder (`FOLDER/0`, `FOLDER/1`, …), until a
+child runs to the end. An audit hook observes the steps, so the store is unaware of this. Prints a line for each killed
+child: its folder, and how many items it had renamed into place. That count shows its progress; the step number does
+not, since bytes from a registry arrive in a varying number of chunks.
 """
 
 import asyncio

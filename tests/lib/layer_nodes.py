@@ -1,4 +1,6 @@
-"""Light nodes that hand images to each other: the real image store, door and fetching, without daemons or managers."""
+"""Lightweight nodes for peer-to-peer image transfer: the real image store, servicer and fetcher, without daemons or
+managers.
+"""
 
 import asyncio
 from collections.abc import AsyncIterator, Sequence
@@ -59,7 +61,7 @@ def assigned(
     *,
     of_cluster: bool = False,
 ) -> pb.AssignedImage:
-    """Return what a leader tells a node that has yet to fetch an image."""
+    """Return the leader's assignment for a node that has yet to fetch an image."""
     digest = reference.partition("@")[2]
     ticket = make_ticket(maker.key, digest, node_id, now=SYSTEM_CLOCK.now())
     return pb.AssignedImage(
@@ -71,7 +73,7 @@ def assigned(
 async def layer_node(
     root: Path, host: str, port: int, *, settings: str = "", insecure: Sequence[str] = ()
 ) -> AsyncIterator[LayerNode]:
-    """Run the node that is called as `root` is. Its certificates are there already."""
+    """Run the node named after `root`. Its certificates must exist already."""
     paths = NodePaths(root)
     paths.worker.mkdir(parents=True, exist_ok=True)
     store = ImageStore(paths.runtime, web=Web(insecure=insecure, environment={}))

@@ -1,7 +1,7 @@
-"""What a test run may leave behind on the machine, and what it did leave.
+"""Detect resources that a test run leaks on the machine.
 
-A census of processes, mounts, cgroups, network namespaces and links, nft tables, sockets and loop devices,
-taken before and after: whatever is new afterwards is a leak.
+A census of processes, mounts, cgroups, network namespaces and links, nft tables, sockets and loop devices is taken
+before and after: whatever is new afterwards is a leak.
 """
 
 import os

@@ -1,15 +1,15 @@
 """Decide whether a recorded history of operations on registers is linearizable.
 
-Every operation has a time of call and, when its outcome is known, a time of return. A history is linearizable when
-each operation can be given one instant between the two at which it takes effect, such that all results are those of
-a single register used by one client at a time. Operations on different keys never constrain each other
-(locality: Herlihy and Wing 1990), so each key is judged by itself.
+Every operation has a time of call and, when its outcome is known, a time of return. A history is linearizable when each
+operation can be given one instant between the two at which it takes effect, such that all results are those of a single
+register used by one client at a time. Operations on different keys never constrain each other (locality: Herlihy and
+Wing 1990), so each key is checked separately.
 
-The search is Wing and Gong's (1993) with Lowe's memory of (operations done, state) pairs (2017): try any operation
-that was called before the first return among those that remain; give up a branch that was seen before. An operation
+The search is Wing and Gong's (1993) with Lowe's memoization of (operations done, state) pairs (2017): try any operation
+that was called before the first return among those that remain; prune a branch that was visited before. An operation
 without a known outcome may take effect at any time after its call, or never.
 
-Judges only: histories are recorded by who runs the clients.
+This module only checks histories; the code that runs the clients records them.
 """
 
 from collections.abc import Iterable, Sequence
@@ -45,7 +45,8 @@ Call = Read | Write | CompareAndSet
 class Operation:
     """One call. `start` and `end` are in seconds on one clock; `end` is None when the outcome is not known.
 
-    Leave out what certainly had no effect and told nothing (refused, never sent)."""
+    Leave out calls that certainly had no effect and returned no information (refused, never sent).
+    """
 
     client: int
     key: str
@@ -123,9 +124,9 @@ def _judge(key: str, history: Sequence[Operation]) -> Violation | None:
 def _relevant(history: Sequence[Operation]) -> Iterable[Operation]:
     """Leave out what cannot matter, so that unknown outcomes do not make the search long.
 
-    A read without a result says nothing. A write of unknown outcome whose value nobody ever saw may be taken never
-    to have happened: whoever looked at the register between it and the next write would have seen it. A compare
-    that failed looks, without saying at what, so then it is kept.
+    A read without a result carries no information. A write of unknown outcome whose value was never observed can be
+    treated as never having happened: any read between it and the next write would have returned it. A failed compare
+    observes the register without revealing the value, so in that case the write is kept.
     """
     is_blind = any(isinstance(o.call, CompareAndSet) and o.result is False for o in history)
     observed: set[Value] = set()

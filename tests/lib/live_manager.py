@@ -1,7 +1,7 @@
-"""A whole manager in memory behind the command line: the real API, decisions and loops, with agents that obey at once.
+"""A complete in-memory manager for CLI tests: the real API, decisions and loops, with agents that obey at once.
 
-Consensus is the group of one; nodes and their agents are simulated. What the command line says of it is what it would
-say of a cluster.
+Consensus is a single-member group; nodes and their agents are simulated. The CLI's output is the same as for a real
+cluster.
 """
 
 import asyncio
@@ -149,7 +149,7 @@ class LiveManager:
         state = self._next_state(task, image)
         if state is not task.state:
             status = TaskStatus(state=state, timestamp=SYSTEM_CLOCK.now())
-            # Another decision about it was quicker: its event is on the way.
+            # A concurrent decision about the task won; its event is on the way.
             with contextlib.suppress(Conflict):
                 await self.writer.write((Update(replace(task, status=status)),))
 

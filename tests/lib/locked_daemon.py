@@ -1,4 +1,5 @@
-"""A manager daemon in place of the real one: opens with the key in `<root>/right-key`, reports as a member, and stays.
+"""A stub manager daemon: unlocks with the key in `<root>/right-key`, reports as a member, and keeps running.
+
 
 python -m lib.locked_daemon --root ROOT [--unlock-keys-on-stdin]
 """

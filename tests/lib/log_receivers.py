@@ -1,4 +1,4 @@
-"""Somebody who receives logs, for tests: real sockets of a syslog and of the journal."""
+"""Log receivers for tests: real syslog and journald sockets."""
 
 import asyncio
 import socket
@@ -31,7 +31,7 @@ async def datagrams_at(place: Path | tuple[str, int]) -> AsyncIterator[Receiver]
 
 @asynccontextmanager
 async def listening(port: int = 0) -> AsyncIterator[tuple[int, Callable[[], Awaitable[bytes]]]]:
-    """Listen on TCP; yield the port, and what waits for all that one connection says."""
+    """Listen on TCP; yield the port, and a function that waits for all the data of one connection."""
     received: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()
 
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:

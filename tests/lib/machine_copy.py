@@ -1,4 +1,4 @@
-"""What a script does to a machine, tried on a copy of this one: its files, changed in memory alone."""
+"""Run a script on a copy of this machine whose file changes stay in memory."""
 
 import shlex
 import subprocess

@@ -1,4 +1,4 @@
-"""Several asynchronous sources as one."""
+"""Merge several async iterators into one."""
 
 import asyncio
 from collections.abc import AsyncIterator

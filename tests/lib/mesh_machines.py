@@ -1,4 +1,4 @@
-"""Machines that are namespaces, each with a `NodeNetwork`, on a switch that is their client's: for the mesh's tests.
+"""Machines for routing mesh tests: namespaces with a `NodeNetwork` each, on a switch that also acts as their client.
 
 Machine n is 10.9.0.n and fd09::n, has a strict `rp_filter` and no default route. The client is 10.9.0.100, fd09::100.
 """
@@ -26,7 +26,7 @@ T = TypeVar("T")
 CLIENT, CLIENT6 = "10.9.0.100", "fd09::100"
 ANSWER_SECONDS = 10.0
 SILENCE_SECONDS = 0.1
-"""For what is not to be answered: an answer takes microseconds, as the kernel gives it in the sender's own time."""
+"""How long to wait when no reply is expected. The kernel replies within the sender's call, in microseconds."""
 
 
 def ip_batch(namespace: Path, *lines: str) -> None:
@@ -51,7 +51,7 @@ def socket_in(namespace: Path, address: str, kind: int = socket.SOCK_STREAM, *, 
 
 
 def connect(namespace: Path, address: str, port: int, *, source_port: int = 0) -> tuple[socket.socket, str, str]:
-    """Return a connection to a `Program`, which that is, and whom it sees."""
+    """Return a connection to a `Program`, that program's name, and the client address it sees."""
     connection = socket_in(namespace, address, port=source_port)
     try:
         connection.connect((address, port))
@@ -63,7 +63,7 @@ def connect(namespace: Path, address: str, port: int, *, source_port: int = 0) -
 
 
 def ask(namespace: Path, address: str, port: int, kind: int = socket.SOCK_STREAM) -> tuple[str, str]:
-    """Return which `Program` answers, and whom it sees."""
+    """Return the name of the `Program` that answers, and the client address it sees."""
     if kind == socket.SOCK_DGRAM:
         with socket_in(namespace, address, kind) as client:
             client.connect((address, port))
@@ -74,7 +74,7 @@ def ask(namespace: Path, address: str, port: int, kind: int = socket.SOCK_STREAM
 
 
 def say(client: socket.socket) -> tuple[str, str]:
-    """Return which `Program` answers a connected UDP socket, and whom it sees."""
+    """Return the name of the `Program` that answers a connected UDP socket, and the client address it sees."""
     client.send(b"?")
     name, seen, _ = client.recv(200).decode().split()
     return name, seen
@@ -94,7 +94,7 @@ def reaches(namespace: Path, address: str, port: int) -> bool:
 
 
 class Program:
-    """Listens on port 80 of a namespace, TCP and UDP: says its name and whom it sees, and echoes."""
+    """Listens on TCP and UDP port 80 of a namespace: sends its name and the client's address, then echoes."""
 
     def __init__(self, name: str, namespace: Path) -> None:
         self.name, self.namespace = name, namespace
@@ -110,7 +110,7 @@ class Program:
 
     def end(self) -> None:
         for each in self._sockets:
-            with suppress(OSError):  # one that is not connected says so, and wakes its reader all the same
+            with suppress(OSError):  # an unconnected socket raises, but still wakes its reader
                 each.shutdown(socket.SHUT_RDWR)
         for thread in self._threads:
             thread.join()
@@ -141,7 +141,7 @@ class Program:
 
 
 class Node:
-    """One machine and its worker's network. Methods return when that has done what they say."""
+    """One machine and its worker's network. Methods return once the change has been applied."""
 
     def __init__(self, directory: Path, number: int, *, mtu: int = 1500) -> None:
         self.number, self.address, self.address6 = number, f"10.9.0.{number}", f"fd09::{number}"
@@ -176,7 +176,7 @@ class Node:
         self.do(self.network.follow(self.views, changes))
 
     def look(self) -> None:
-        """Do once what `keep` does."""
+        """Run one iteration of the periodic resync."""
         self.do(self.network.look())
 
     def restart(self, **settings: Any) -> None:
@@ -219,12 +219,12 @@ class Machines:
             list(threads.map(self._plug_in, self.nodes))
 
     def tell(self, *shares: Share, peers: Iterable[Peer] = (), gone_peers: Iterable[int] = ()) -> None:
-        """Tell all nodes what has changed of the mesh."""
+        """Send a mesh update to all nodes."""
         for node in self.nodes:
             node.tell(News(mesh=(MeshNews(False, shares, tuple(peers), tuple(gone_peers)),)))
 
     def tell_whole(self, *shares: Share) -> None:
-        """Tell all nodes that they are entries, and that these are all shares."""
+        """Make all nodes ingress nodes, and send them the complete list of shares."""
         mesh = MeshNews(True, shares, tuple(node.peer for node in self.nodes))
         for node in self.nodes:
             node.tell(News(place=OwnPlace(node.number, 4789, is_entry=True), mesh=(mesh,)))
@@ -245,5 +245,5 @@ class Machines:
         for namespace, link in ((node.path, "uplink"), (self.client, f"to{node.number}"), (self.client, "switch")):
             with namespaces.within(namespace, rtnetlink.Door) as door:
                 while not door.carries(link):
-                    pass  # the kernel looks after a link when it comes to it, and drops packets until then
+                    pass  # the kernel activates a link asynchronously, and drops packets until then
         node.do(node.network.start({}))

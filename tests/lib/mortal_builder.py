@@ -1,6 +1,7 @@
-"""Runtimes that build and are killed at a chosen step, by the hundred: each is a fork of one that has imported all.
+"""Start hundreds of runtime daemons that are killed at a chosen build step. Each is forked from a process that has done
+all imports.
 
-As a program it reads a step's number from each line, and writes the pid of a daemon and then a line when it has ended.
+As a program it reads a step number from each line, and writes a daemon's pid, then another line when that has ended.
 """
 
 import os
@@ -25,7 +26,8 @@ if __name__ == "__main__":
             main()
             os._exit(0)
         print(pid, flush=True)
-        os.waitid(os.P_PID, pid, os.WEXITED | os.WNOWAIT)  # its pid stays its own until the next is asked for
+        # Do not reap it, so that its pid is not reused before the next request.
+        os.waitid(os.P_PID, pid, os.WEXITED | os.WNOWAIT)
         print(flush=True)
         sys.stdin.readline()
         os.waitpid(pid, 0)
@@ -44,7 +46,7 @@ class Mortals:
 
     @asynccontextmanager
     async def daemon(self, at: int) -> AsyncIterator[int]:
-        """Yield the pid of one that dies `at` so many steps after SIGUSR2, or else at the end of the block."""
+        """Yield the pid of a daemon that dies `at` steps after SIGUSR2, or else at the end of the block."""
         asking, told, socket = self._parent.stdin, self._parent.stdout, self._node.paths.runtime_socket
         assert asking is not None
         assert told is not None
@@ -66,7 +68,7 @@ class Mortals:
 
 @asynccontextmanager
 async def mortals(node: BuildHost) -> AsyncIterator[Mortals]:
-    """The node's own daemon is away meanwhile."""
+    """The node's regular daemon is stopped meanwhile."""
     await node.kill_daemon()
     with (node.paths.logs / "runtime.log").open("ab") as log:
         parent = await asyncio.create_subprocess_exec(

@@ -1,9 +1,10 @@
-"""A node with names and nothing else: namespaces for the machine, its overlay and two containers, and a pyswarmd that
-has no daemon but `pyswarm-names`.
+"""A node that runs only DNS: namespaces for the machine, its overlay and two containers, and a pyswarmd whose only
+daemon is `pyswarm-names`.
+
 
     python -m lib.names_node ROOT
 
-is that pyswarmd; it prints a line when it listens. The machine's namespace has its loopback alone.
+runs that pyswarmd; it prints a line when it listens. The machine's namespace has only its loopback.
 """
 
 import asyncio
@@ -84,7 +85,7 @@ class NamesNode:
             supervisor.communicate(timeout=PATIENCE_SECONDS)
 
     def request(self, op: str, **arguments: object) -> dict[str, Any]:
-        """Return pyswarmd's last word."""
+        """Return pyswarmd's final response."""
         with socket.socket(socket.AF_UNIX) as caller:
             caller.connect(str(self.paths.supervisor_socket))
             caller.sendall(json.dumps({"op": op, **arguments}).encode() + b"\n")

@@ -1,11 +1,11 @@
-"""Clients that write and read through the managers' own control API, and note what they were told.
+"""Clients that write and read through the managers' control API and record the results.
 
-Each client asks any manager, through its unix socket, one call after the other: linearizable reads, writes that hold
-only for the version that was read, writes without a condition, creations and removals by name, updates of services. It
-never repeats a call by itself, so every call is one operation of the history.
+Each client calls any manager through its unix socket, one call at a time: linearizable reads, writes conditional on the
+version that was read, unconditional writes, creations and removals by name, and service updates. It never retries a
+call, so every call is one operation of the history.
 
-A *register* is one object of the cluster: its value is a label, unique to the write that made it. So a condition on
-the version is a condition on the value, and a name without an object holds None.
+A *register* is one object of the cluster: its value is a label, unique to the write that made it. So a condition on the
+version is a condition on the value, and a name without an object holds None.
 """
 
 import asyncio
@@ -49,7 +49,7 @@ class Register(Protocol):
     async def read(self, control: control_pb2_grpc.ControlStub) -> Seen: ...
 
     async def act(self, client: "Client", control: control_pb2_grpc.ControlStub, seen: Seen) -> None:
-        """Do one write of this register's kind, on the condition of `seen` if the kind has one."""
+        """Do one write of this register's kind, conditional on `observed` if the kind is conditional."""
         ...
 
 
@@ -60,8 +60,9 @@ class Client:
     channels: Sequence[grpc.aio.Channel]
     random: random.Random
     think_seconds: float = 0.12
-    """On average, between two operations. Together some fifty a second: enough to fall into every moment of a fault,
-    and the managers' processor time goes to rounds rather than to calls while nothing is wrong."""
+    """The mean pause between two operations. Together the clients make about fifty a second: enough to hit every phase
+    of a fault, while leaving the managers' processor time for the rounds.
+    """
 
     _values: "count[int]" = field(default_factory=count)
 
@@ -70,7 +71,7 @@ class Client:
         while True:
             register = self.random.choice(registers())
             seen = await self.read(register)
-            # Sometimes on what is known already, as one who reads, thinks and writes: conditions fail then.
+            # Sometimes act on an earlier read, as a slow user would, so that conditions fail.
             if seen is not None and self.random.random() < 0.7:
                 await register.act(self, self.control(), seen)
             await asyncio.sleep(self.random.expovariate(1 / self.think_seconds))
@@ -101,7 +102,9 @@ class Client:
         *,
         tells_when_not_met: bool = True,
     ) -> None:
-        """Await `ask()` and note it as `call`. Without `tells_when_not_met`, a refusal says nothing of the value."""
+        """Await `ask()` and record it as `call`. Without `refusal_reveals_value`, a refusal implies nothing about the
+        value.
+        """
         start = self.history.now()
         try:
             await ask()
@@ -168,7 +171,7 @@ class NamedConfig:
 class ScaledService:
     """A service whose label and number of replicas change together; no node can take its tasks.
 
-    The cluster itself moves a service's version on too, so a version that was overtaken says nothing of the value.
+    The cluster also increments a service's version, so a version conflict implies nothing about the value.
     """
 
     key: str

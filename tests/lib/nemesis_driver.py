@@ -1,7 +1,7 @@
-"""Do the damage that nemesis_faults.py planned, and undo it.
+"""Inject the faults that faults.py planned, and undo them.
 
-Faults of one round begin together and end together. The driver remembers which processes it stopped and which links
-it cut, so that `heal` leaves nothing behind whatever the rounds did.
+Faults of one round begin together and end together. The driver remembers which processes it stopped and which links it
+cut, so that `heal` leaves nothing behind whatever the rounds did.
 """
 
 import asyncio
@@ -25,10 +25,10 @@ class NemesisDriver:
         self._deaf: set[str] = set()
         self._full: set[str] = set()
         self.brought: Counter[str] = Counter()
-        """How often each kind of fault was brought."""
+        """How often each kind of fault was injected."""
 
     async def run(self, planned: Round) -> None:
-        """Bring one round's faults, let them last, end them, and pause."""
+        """Inject one round's faults, let them last, end them, and pause."""
         parts = await self._parts()
         cut: dict[str, set[str]] = {}
         for fault in planned.faults:

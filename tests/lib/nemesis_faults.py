@@ -1,7 +1,7 @@
-"""Which faults a run brings, when, and to whom: decided from a seed alone (pure).
+"""Plan a run's faults, their timing and their targets from a seed alone (pure).
 
-Who leads is not known beforehand, so targets are named by their part: `leader`, or the nth of the others. The driver
-(nemesis_driver.py) looks up who that is and does the damage. The network is a set of one-way links that are cut, which
+The leader is not known beforehand, so targets are named by role: `leader`, or the nth of the others. The driver
+(driver.py) resolves the roles and injects the faults. Network faults are sets of one-way links that are cut, which
 covers partitions of every shape.
 """
 
@@ -10,14 +10,14 @@ from dataclasses import dataclass
 from itertools import permutations
 
 LEADER = 0
-"""The part played by who leads when the fault begins; 1 … n-1 are the other managers in the order of their names."""
+"""The role of the leader when the fault begins; 1 … n-1 are the other managers in the order of their names."""
 
 Part = int
 Links = frozenset[tuple[Part, Part]]
 """(from, to): what the first sends to the second is lost."""
 
 SHORTEST_SECONDS, LONGEST_SECONDS = 0.3, 1.6
-"""Below and well above the longest patience of a follower, 0.8 s."""
+"""Below and well above a follower's longest election timeout, 0.8 s."""
 
 LONGEST_PAUSE_SECONDS = 0.6
 CLOCK_JUMPS_SECONDS = (-120.0, -5.0, -0.4, 0.4, 5.0, 120.0)
@@ -45,7 +45,7 @@ class Cut:
 
 @dataclass(frozen=True)
 class FullDisk:
-    """No byte left where the journal lies; who is killed must then start on it and cannot open a new segment."""
+    """The journal's disk is full; a killed manager must then start on it and cannot open a new segment."""
 
     parts: frozenset[Part]
     is_killed: bool

@@ -1,10 +1,10 @@
-"""Record what clients asked and were told, so that it can be judged and looked at afterwards.
+"""Record the clients' calls and results, so that they can be checked and inspected afterwards.
 
-An operation has one of three ends: a result, *unknown* (it may take effect later or never), or *refused* (it certainly
-had no effect and told nothing), which is counted and left out of the history. Anything else is unexpected, kept, and
-fails the run. Which error is which is decided here, by what `proto/errors.py` promises, and by nothing more lenient:
-an error that promises that nothing was written is believed, so that a broken promise shows as a violation.
-Judging is linearizability.py's; who calls is nemesis_clients.py.
+An operation has one of three outcomes: a result, *unknown* (it may take effect later or never), or *refused* (it
+certainly had no effect and returned no information), which is counted and left out of the history. Anything else is
+unexpected, is recorded, and fails the run. Errors are classified here, strictly by what `proto/errors.py` promises: an
+error that promises that nothing was written is believed, so that a broken promise shows as a violation.
+linearizability.py checks the history; clients.py makes the calls.
 """
 
 import json
@@ -37,7 +37,7 @@ class End(Enum):
 
 
 def end_of(error: SwarmError) -> End:
-    """Return what an error tells about the call that failed with it."""
+    """Classify the outcome of a call that failed with this error."""
     match error:
         case OutcomeUnknown():
             return End.UNKNOWN
@@ -61,7 +61,7 @@ class History:
     unexpected: list[str] = field(default_factory=list)
     last_failure: str = ""
     refused: list[str] = field(default_factory=list)
-    """Writes that were promised to have had no effect, with the promise: who broke it is found here."""
+    """Writes whose error promised that they had no effect, with that error, to trace a broken promise."""
 
     def succeeded(self, client: int, key: str, call: Call, start: float, result: Value | bool = True) -> None:
         self.ends[f"{_name(call)} ok"] += 1
@@ -76,7 +76,7 @@ class History:
         if end is End.UNEXPECTED:
             self.unexpected.append(_told(client, key, call, start, self.now(), error))
         elif isinstance(call, Read):
-            pass  # a read that failed tells nothing
+            pass  # a failed read carries no information
         elif end is End.NOT_MET:
             self.operations.append(Operation(client, key, call, False, start, self.now()))
         elif end is End.UNKNOWN:
@@ -99,7 +99,7 @@ class History:
         return find_violation(self.operations)
 
     def save(self, path: Path) -> None:
-        """Write one operation a line, so that `load_operations` and people can read it."""
+        """Write one operation per line, readable by `load_operations` and by humans."""
         path.parent.mkdir(parents=True, exist_ok=True)
         with path.open("w") as file:
             for operation in sorted(self.operations, key=lambda o: o.start):

@@ -1,8 +1,8 @@
-"""What a nemesis can do to one manager's host in the lab: its process, its network, its disk, its clock.
+"""Inject faults into one manager's lab host: its process, its network, its disk, its clock.
 
-The host is namespaces on this machine, and everything here stays inside them: packet filters in its network namespace,
-the disk a loop mount in its mount namespace, the clock that of libfaketime in its processes. All of it ends with the
-host's first process; the disk's image lies in the lab's directory, which the lab removes.
+The host is a set of namespaces on this machine, and every fault stays inside them: packet filters in its network
+namespace, a loop-mounted disk in its mount namespace, libfaketime in its processes. All of it ends with the host's
+first process; the disk image is in the lab's directory, which the lab removes.
 """
 
 import os
@@ -76,7 +76,7 @@ class NemesisHost:
     # -- the network
 
     def drop_from(self, addresses: Collection[str]) -> None:
-        """Lose every packet that comes from these addresses, and only those; none to hear all again."""
+        """Drop every packet from exactly these addresses; pass none to stop dropping."""
         assert self.host.init is not None
         rules = "table ip nemesis\ndelete table ip nemesis\n"
         if addresses:

@@ -1,10 +1,11 @@
-"""A nemesis run: a lab of managers, clients that write and read, rounds of faults, and the judgement.
+"""A nemesis run: a lab of managers, clients that write and read, rounds of faults, and the linearizability check.
+
 
     report = run_nemesis(NemesisOptions(seed=1, rounds=20, managers=3), directory)
 
-The registers are made anew every few rounds, so that the history of each stays short enough to be judged however many
-outcomes are unknown. At the end every fault is ended, each manager must answer a linearizable read within a deadline,
-and those reads are part of the history.
+The registers are recreated every few rounds, so that each history stays short enough to check however many outcomes are
+unknown. At the end every fault is undone, each manager must answer a linearizable read within a deadline, and those
+reads are part of the history.
 """
 
 import asyncio
@@ -105,7 +106,7 @@ def nemesis_lab(options: NemesisOptions, directory: Path) -> Iterator[list[Nemes
         lab.form_cluster()
         yield hosts
     except BaseException:
-        # The lab takes its hosts' disks with it: what the managers said of a run that failed would be lost.
+        # The lab deletes its hosts' disks, so the managers' logs of a failed run would be lost.
         for host in hosts:
             log = host.host.state / "var/log/pyswarm/pyswarm-manager.log"
             if log.exists():
@@ -116,7 +117,7 @@ def nemesis_lab(options: NemesisOptions, directory: Path) -> Iterator[list[Nemes
 
 
 def run_nemesis(options: NemesisOptions, directory: Path, say: Say = lambda _: None) -> NemesisReport:
-    """Run it all and judge. The history is saved in `directory` when it is not what it should be."""
+    """Run all rounds and check the history. A history that fails the check is saved in `directory`."""
     with nemesis_lab(options, directory / "labs") as hosts:
         return asyncio.run(_run(options, hosts, directory, say))
 
@@ -165,7 +166,7 @@ class _Run:
         done = 0
         planned = plan(options.seed, options.rounds, options.managers, kinds=options.kinds)
         for number in range(0, options.rounds, options.rounds_of_a_register):
-            # A busy machine gets the time to tell somebody something, without which nothing would be shown.
+            # On a busy machine, give the clients time to get some results; without any, the run proves nothing.
             if time.monotonic() - started > options.seconds_max and self.history.acknowledged_writes:
                 break
             block = planned[number : number + options.rounds_of_a_register]
@@ -268,7 +269,7 @@ class _Run:
         return await self._any_control().GetInfo(pb.GetInfoRequest(), timeout=0.3)
 
     async def _leader(self) -> str | None:
-        """Return the name of the host that says it leads in the highest term; None when nobody does."""
+        """Return the name of the host that claims leadership in the highest term; None if there is none."""
 
         async def ask(control: control_pb2_grpc.ControlStub) -> pb.Info | None:
             try:

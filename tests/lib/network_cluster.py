@@ -109,7 +109,7 @@ class NetworkCluster:
         with ExitStack() as self.stack:
             patch = self.stack.enter_context(pytest.MonkeyPatch.context())
             for method in ("make", "withdraw"):
-                patch.setattr(Demand, method, lambda _: asyncio.sleep(0))  # no pyswarmd starts a name server
+                patch.setattr(Demand, method, lambda _: asyncio.sleep(0))  # no pyswarmd starts a DNS server
             for module, name in _INTERVALS:
                 patch.setattr(module, name, _INTERVAL_SECONDS)
             self._switch = Switch(self._namespace("switch").path)

@@ -1,4 +1,4 @@
-"""A machine that is a network namespace of the test's own: for the tests of a node's network on a real kernel."""
+"""A network namespace that stands for a machine, for tests of a node's networking on a real kernel."""
 
 import subprocess
 from collections.abc import Callable
@@ -21,7 +21,7 @@ class Machine:
         return namespaces.furnish(self.path, do)
 
     def ip(self, *arguments: str, namespace: Path | None = None) -> str:
-        """Return what `ip` says in a namespace: the machine's own unless another is given."""
+        """Return the output of `ip` in a namespace: the machine's unless another is given."""
         return self._say("ip", *arguments, namespace=namespace or self.path)
 
     def iptables(self, *arguments: str) -> str:
@@ -45,4 +45,4 @@ class Machine:
             self.ip("link", "set", name, "up", namespace=namespace)
         for name, _, namespace in ends:
             while "state UP" not in self.ip("link", "show", name, namespace=namespace):
-                pass  # the kernel looks after a link when it comes to it, and drops packets until then
+                pass  # the kernel activates a link asynchronously, and drops packets until then

@@ -1,7 +1,8 @@
-"""Objects that are on networks, and what their nodes have to know of them, computed anew from a snapshot.
+"""Builders of objects on networks, and the network views their nodes should have, computed from scratch from a
+snapshot.
 
-`views_due` is the plain answer that the dispatcher's tables are held against; the node's own `views.after` puts
-together what the dispatcher tells.
+`expected_views` is the simple reference that the dispatcher's incremental tables are compared with; the node's
+`views.after` assembles the dispatcher's updates.
 """
 
 from collections import Counter
@@ -68,7 +69,7 @@ def a_service_on(
 
 
 def news_of(untold: Untold, *, is_complete: bool = False) -> News:
-    """Return what a node makes of what it is told."""
+    """Return the update that a node decodes from the dispatcher's pending chunks."""
     told = [piece.news() for piece in untold.pieces]
     return News(
         is_complete,
@@ -81,7 +82,7 @@ def news_of(untold: Untold, *, is_complete: bool = False) -> News:
 
 
 def views_due(seen: Snapshot, node_id: str) -> Views:
-    """Return what a node that is there has to know."""
+    """Return the views that a connected node should have."""
     node = seen.node(node_id)
     assert node is not None
     own = [(task, revision) for task, revision, _ in _placed(seen) if task.node_id == node_id]
@@ -93,7 +94,7 @@ def views_due(seen: Snapshot, node_id: str) -> Views:
 
 
 def same_views(one: Views, other: Views) -> bool:
-    """Whether they say the same; of a peer that is down, `Views.peers` has whatever was told last."""
+    """Whether the views are equivalent; for a peer that is down, `Views.peers` has the last value received."""
     return replace(one, peers=other.peers) == other and set(one.peers) == set(other.peers)
 
 

@@ -1,4 +1,4 @@
-"""`pyswarm-oci` as a program, with a root and bundles of its own under one folder; leaves nothing behind."""
+"""Run `pyswarm-oci` as a program, with a private root and bundles under one folder; cleans up afterwards."""
 
 import json
 import os
@@ -51,7 +51,7 @@ class OciCommand:
         return folder
 
     def attempt(self, *words: str, root: bool = True, **options: Any) -> "subprocess.CompletedProcess[str]":
-        """Run a command to its end, whatever that is; on our own root unless told otherwise."""
+        """Run a command to its end, whatever its exit status; by default on this object's root."""
         command = [*self._prefix, str(PROGRAM), *(("--root", str(self.root)) if root else ()), *words]
         options = {"stdin": subprocess.DEVNULL, "stdout": subprocess.PIPE, "stderr": subprocess.PIPE, **options}
         return subprocess.run(command, text=True, timeout=_SECONDS, check=False, **options)

@@ -72,13 +72,13 @@ class Peer(Protocol):
     name: str
 
     def run(self, container: str, args: tuple[str, ...] = TRUE) -> None:
-        """The whole life of a container: create, start, wait, delete. Raises RuntimeError when it fails."""
+        """Run a container's whole lifecycle: create, start, wait, delete. Raises RuntimeError when it fails."""
 
     def close(self) -> None: ...
 
 
 class CommandLine:
-    """crun or runc: `run` does the whole life in one process; `create`, `start` and `delete` do it in three."""
+    """crun or runc: `run` does the whole lifecycle in one process; `create`, `start` and `delete` do it in three."""
 
     def __init__(self, name: str, folder: Path, layer: Path, cgroup_parent: str) -> None:
         self.name = name
@@ -89,7 +89,7 @@ class CommandLine:
         self._folder.mkdir()
 
     def _bundle(self, container: str, args: tuple[str, ...]) -> str:
-        """Make the bundle of a container, once: to have it made for them is these runtimes' privilege."""
+        """Create a container's bundle, once. These runtimes expect their caller to do that."""
         folder = self._folder / f"{container}-{'true' if args == TRUE else 'other'}"
         if not folder.exists():
             folder.mkdir()
@@ -158,7 +158,7 @@ class Podman:
 
 
 class Docker:
-    """dockerd on a unix socket, without bridge or firewall; `docker run` as people type it. `runtime` replaces runc."""
+    """dockerd on a unix socket, without bridge or firewall, driven by plain `docker run`. `runtime` replaces runc."""
 
     name = "docker"
 
@@ -184,7 +184,7 @@ class Docker:
             raise
 
     def _wait_ready(self) -> None:
-        # The daemon says in its log that it listens: there is nothing else to wait on.
+        # The daemon logs that it listens: there is nothing else to wait on.
         with (self._folder / "log").open() as log:
             follow = subprocess.Popen(["tail", "-f", "-n", "+1", log.name], stdout=subprocess.PIPE, text=True)
         assert follow.stdout is not None

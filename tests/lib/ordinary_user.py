@@ -1,7 +1,7 @@
-"""Run commands as an ordinary user of this machine, who exists for them alone and is granted subordinate ids or not.
+"""Run commands as a temporary unprivileged user, with or without subordinate ids.
 
-The user, and the grant, are in files mounted over the machine's in a mount namespace of each command's own. So is a
-way to the Python that runs the tests, which may lie in root's home.
+The user and the id grant are in files that are mounted over the machine's, in a separate mount namespace for each
+command. So is a path to the Python that runs the tests, which may be in root's home.
 """
 
 import os

@@ -1,7 +1,7 @@
-"""Nodes with an overlay each, and containers on them, all made of network namespaces of the test's own.
+"""Nodes with an overlay each, and containers on them, all made of network namespaces that the test owns.
 
-No process runs in them: sockets are made inside and used from the test's thread, and the kernel passes packets on
-while they are sent. Node N has 10.9.0.N and fd09::N on a switch. Managers are played by `Nodes.tell`.
+No process runs in them: sockets are created inside and used from the test's thread, and the kernel forwards packets
+while they are sent. Node N has 10.9.0.N and fd09::N on a switch. `Nodes.send_update` stands in for the managers.
 """
 
 import asyncio
@@ -192,13 +192,13 @@ class Nodes:
         return made
 
     def tell(self, *networks: NetworkNews, gone: tuple[str, ...] = (), only: Collection[int] = ()) -> None:
-        """Have all nodes follow news, or `only` some."""
+        """Apply a network update on all nodes, or `only` on some."""
         for node in (self.all[number] for number in only or self.all):
             node.views, changes = after(node.views, [News(networks=networks, gone_networks=gone)])
             self.run(node.overlay.follow(node.views, changes))
 
     def begin(self, *endpoints: Endpoint, vips: dict[str, str] | None = None) -> list[Box]:
-        """Tell of these endpoints, their networks, and services by id; return a container for each endpoint."""
+        """Announce these endpoints, their networks, and services by id; return a container for each endpoint."""
         peers = tuple(node.peer for node in self.all.values())
         services = [NetworkService(id, virtual_address=vip) for id, vip in (vips or {}).items()]
         self.tell(
@@ -222,7 +222,7 @@ class Nodes:
         return box
 
     def restart(self, number: int) -> Node:
-        """Give a node another worker, which has not looked at the kernel yet."""
+        """Give a node a new worker, which has not read the kernel's state yet."""
         node = self.all[number]
         self.run(node.overlay.close())
         node.overlay = node.new_overlay()
@@ -239,7 +239,9 @@ def port_of(listening: socket.socket) -> int:
 
 
 def caller_seen(client: Box, server: Box, address: str, *, at: str = "") -> str:
-    """Return the address that a server at `address` sees when it is called, `at` another if given, and answers."""
+    """Return the source address that a server at `address` sees on a call that it answers. `at` dials
+    another address.
+    """
     listening = server.listen(address)
     calling = client.call(at or address, port_of(listening))
     accepted, (caller, *_) = listening.accept()

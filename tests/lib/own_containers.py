@@ -1,4 +1,4 @@
-"""Containers of one's own on an `OwnNode`, in verbs that tests read well with."""
+"""Convenience methods for testing standalone containers on a `StandaloneNode`."""
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
@@ -17,7 +17,7 @@ from pyswarm.proto.v1 import local_pb2 as pb
 from pyswarm.proto.v1 import runtime_pb2
 
 STAYS = "trap 'exit 3' TERM; trap 'exit 4' USR1; echo up; sleep 1000 & wait"
-"""A script that ends with 3 when it is stopped, and with 4 at SIGUSR1, once it has said so."""
+"""A script that exits with 3 when stopped and with 4 on SIGUSR1, once it has printed that it is ready."""
 
 
 def a_spec(script: str = STAYS, restart: str = "", container: dict[str, Any] | None = None, **own: Any) -> OwnSpec:
@@ -88,7 +88,7 @@ class Own:
         await self.until(lambda: self.output(id), lambda lines: lines.count("up") == count)
 
     async def until(self, ask: Callable[[], Awaitable[Any]], holds: Callable[[Any], bool]) -> None:
-        """Ask until the answer is right; a daemon may be away meanwhile."""
+        """Poll until the result satisfies `holds`; a daemon may be down meanwhile."""
         async with asyncio.timeout(PATIENCE_SECONDS):
             while True:
                 try:

@@ -1,12 +1,13 @@
-"""A real node in namespaces of its own, without a cluster, that has the image IMAGE.
+"""A real standalone node in separate namespaces, without a cluster, that has the image IMAGE.
+
 
     with own_node(directory) as node:
         node.pyswarm("container", "ls")
         async with node.stubs() as stubs:
             await stubs.local.CreateOwnContainer(...)
 
-`tests/conftest.py` has one for the whole session, the fixture `own_node`: a test removes what it has made there, and
-makes a node of its own if it kills daemons, cuts the power or makes a cluster.
+`tests/conftest.py` has one for the whole session, the fixture `own_node`. A test removes what it creates there, and
+starts a separate node if it kills daemons, cuts the power or creates a cluster.
 """
 
 import json
@@ -59,7 +60,9 @@ class OwnNode:
         return self.host.run("pyswarm", *words, input=input).stdout
 
     def socket(self, name: str) -> Path:
-        """Return a short path by which any process outside reaches "docker.sock", say, until the node goes down."""
+        """Return a short path by which outside processes reach a socket such as "docker.sock", until the node goes
+        down.
+        """
         return Path(f"/proc/{os.getpid()}/fd/{self._run_directory}/{name}")
 
     @asynccontextmanager
@@ -114,7 +117,7 @@ class OwnNode:
         self.until(lambda: all(self._answers(name) for name in ("runtime.sock", "worker.sock")), "runtime and worker")
 
     def until(self, holds: Callable[[], bool], what: str) -> None:
-        """Wait for what is seen from outside alone. A failure shows the ends of the daemons' logs."""
+        """Wait for a condition that is visible from outside. A failure shows the tails of the daemons' logs."""
         deadline = time.monotonic() + 2 * PATIENCE_SECONDS
         while not holds():
             if time.monotonic() > deadline:

@@ -1,4 +1,4 @@
-"""What `make package` builds, built once for a run of tests, and what is asked of any machine that installs it."""
+"""The output of `make package`, built once per test run, and queries for a machine that installs it."""
 
 import os
 import subprocess

@@ -1,7 +1,7 @@
-"""Every parser of text from outside, and texts that are made to be unlucky.
+"""Every parser of untrusted text, and adversarial inputs for them.
 
-`PARSERS` has for each public function of `proto/` and `cli/flags/` that takes a text what hands one to it, by file and
-name; tests/proto/test_text_growth.py sees to it that none is missing. `growth_of` is what `make bench-growth` prints.
+`PARSERS` has an entry, by file and name, for each public function of the shared packages and `cli/flags/` that takes
+text; tests/proto/test_text_growth.py checks that none is missing. `growth_of` is what `make bench-growth` prints.
 """
 
 import ast
@@ -107,7 +107,7 @@ def _payload(text: str) -> object:
 
 
 def _service(text: str) -> object:
-    """Judge a service that has the text wherever one can stand, and each line of it as an entry of its lists."""
+    """Validate a service that has the text in every text field, and each line of it as an entry of its lists."""
     many = tuple(text.split("\n"))
     container = ContainerSpec(
         image=text, command=many, env=many, dir=text, user=text, hostname=text, stop_signal=text, capability_add=many,
@@ -292,7 +292,7 @@ _PIECES: Final = (
         "a|",
     ),
 )
-"""What unlucky texts are made of, each over and over."""
+"""The fragments that are repeated to make adversarial texts."""
 
 _SERVICE = "services:\n  a:\n    image: b\n"
 

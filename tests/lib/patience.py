@@ -1,10 +1,10 @@
-"""How long tests wait for what has to come."""
+"""The default timeout for tests, and a helper that polls for a condition."""
 
 import asyncio
 from collections.abc import Callable
 
 PATIENCE_SECONDS = 60.0
-"""No measure of speed: a busy machine stands still for seconds at times. Half of what pytest gives a whole test."""
+"""Not a measure of speed: a busy machine can stall for seconds. Half of pytest's limit for a whole test."""
 
 
 async def eventually(holds: Callable[[], bool], seconds: float = PATIENCE_SECONDS) -> None:

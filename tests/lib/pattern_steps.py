@@ -1,7 +1,7 @@
-"""Count the steps that a regular expression takes on a text, which happen unseen in C.
+"""Count the steps that a regular expression takes on a text, which tracing cannot see because they run in C.
 
-A small backtracking matcher goes through the same tree as Python's own, in the same order, and counts. `Counted` stands
-in for a compiled pattern: it counts, and then hands on to the real one, whose answer it gives.
+A small backtracking matcher walks the same tree as Python's, in the same order, and counts. `Counted` stands in for a
+compiled pattern: it counts, then delegates to the real one and returns its result.
 """
 
 import re
@@ -18,7 +18,7 @@ Part = re.Pattern[str] | re.Pattern[bytes]
 
 
 class Counted:
-    """A compiled pattern whose work is told to `count`, before it is done."""
+    """A compiled pattern that reports its steps to `count` before it matches."""
 
     def __init__(self, pattern: Part, count: Count) -> None:
         self._pattern, self._count = pattern, count
@@ -65,7 +65,7 @@ class Counted:
             pos += 1
 
     def _run(self, text: Any, pos: int, *, is_whole: bool = False) -> bool:
-        """Return whether the text matches from `pos` on. How that is found out is hidden from who counts lines."""
+        """Return whether the text matches from `pos` on. The matcher's own lines are hidden from the line counter."""
         watching = sys.gettrace(), sys.getprofile()
         sys.setprofile(None)
         sys.settrace(None)

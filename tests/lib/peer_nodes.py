@@ -1,4 +1,4 @@
-"""Nodes that are namespaces on one switch, and the views they have of each other: for tests of the way between them."""
+"""Namespace nodes on one switch, and their views of each other, for tests of the data path between them."""
 
 import asyncio
 import subprocess
@@ -25,7 +25,7 @@ def peer(number: int, **others: Any) -> Peer:
 
 
 def news_of(own: int, *peers: Peer, port: int = PORT, **settings: Any) -> News:
-    """Return all that node `own` is told of one network with these peers."""
+    """Return the complete update that node `own` receives for one network with these peers."""
     network = NetworkNews("net", NetworkSettings(name="net", subnet="10.0.16.0/20", **settings), peers=peers)
     return News(is_complete=True, place=OwnPlace(own, port, is_entry=True), networks=(network,))
 

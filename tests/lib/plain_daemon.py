@@ -1,4 +1,5 @@
-"""A manager daemon in place of the real one: keeps some state, reports as a member, and stays.
+"""A stub manager daemon: stores some state, reports as a member, and keeps running.
+
 
 python -m lib.plain_daemon --root ROOT
 """

@@ -1,4 +1,4 @@
-"""Ports for what is started by a test, or later."""
+"""Reserve free ports for servers that a test starts."""
 
 import socket
 from collections import deque
@@ -9,10 +9,10 @@ _held: deque[socket.socket] = deque()
 
 
 def free_port() -> int:
-    """Return a port that nobody else is given, by the kernel or by this, and that refuses connections until it is used.
+    """Return a port that neither the kernel nor this function hands out again; it refuses connections until it is used.
 
-    It is held by a socket that does not listen, beside which whoever sets SO_REUSEADDR may listen, again and again. Of
-    many that were given out the oldest are let go.
+    It is reserved by a socket that does not listen, so a server that sets SO_REUSEADDR can listen on it, repeatedly.
+    When many have been handed out, the oldest are released.
     """
     if len(_held) == HELD_MAX:
         _held.popleft().close()

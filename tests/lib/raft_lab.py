@@ -173,9 +173,9 @@ async def ready(member: LabMember) -> None:
 
 
 async def leads_on(member: LabMember) -> None:
-    """Let two seconds and more pass in turns of the loop, in each of which `member` leads.
+    """Let at least two seconds pass in event loop iterations, checking in each that `member` leads.
 
-    Whatever the loop ends only afterwards, a stalled disk for one, does not hold the loop up.
+    This shows that a fault which is ended only afterwards, such as a stalled disk, does not block the loop.
     """
     for _ in range(100):
         await asyncio.sleep(0.02)

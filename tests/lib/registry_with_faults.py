@@ -1,4 +1,4 @@
-"""A real registry behind a door that fails once, at a chosen request: for what writes to it."""
+"""A real registry behind a proxy that fails once, at a chosen request, for tests of pushes."""
 
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

@@ -1,4 +1,4 @@
-"""A runtime daemon of one's own for tests: start it, kill it, talk to it, and see that it leaves nothing behind."""
+"""A private runtime daemon for tests: start it, kill it, call it, and check that it leaves nothing behind."""
 
 import asyncio
 import math
@@ -31,7 +31,7 @@ EITHER_EXECUTOR = [
     "python",
     "native",
 ]
-"""What a fixture is run with whose tests hold for both; `settings_of` makes a daemon's settings of it."""
+"""Fixture parameters for tests that hold for both; `settings_of` turns one into a daemon's settings."""
 
 
 def settings_of(name: str) -> str:
@@ -84,7 +84,7 @@ class RuntimeHost:
         if self._channel is not None:
             await self._channel.close()
         self._channel = open_unix_channel(self.paths.runtime_socket)
-        # Channels to one address share their attempts: one may have failed a moment ago, before the daemon was there.
+        # Channels to one address share connection attempts: one may have just failed, before the daemon was up.
         await self._channel.channel_ready()
         self.stub = RuntimeStub(self._channel)
 
@@ -138,7 +138,7 @@ class RuntimeHost:
         return await self.stub.StartContainer(pb.ContainerId(id=name))
 
     async def create_own(self, container_id: str, /, *args: str, **config: Any) -> pb.Container:
-        """Create a container as the worker does for those of one's own."""
+        """Create a container as the worker does for standalone containers."""
         wanted = pb.ContainerConfig(args=args, restartable=True, keeps_volumes=True, **{"image": "rootfs", **config})
         return await self.stub.CreateContainer(pb.CreateContainerRequest(id=container_id, config=wanted))
 
@@ -177,7 +177,7 @@ class RuntimeHost:
         return [record.data.decode() for record in await self.records(name)]
 
     async def hear(self, since: float, last: str) -> list[pb.ContainerEvent]:
-        """Return the events from a moment on, up to the first of the name `last`."""
+        """Return the events from time `since` up to the first one named `last`."""
         call = self.stub.WatchEvents(pb.WatchEventsRequest(since=since))
         heard = []
         async with asyncio.timeout(PATIENCE_SECONDS):

@@ -1,4 +1,4 @@
-"""How long it takes to be told of all containers of a full node: through the API, and by the commands people type."""
+"""Benchmark listing all containers of a full node, through the API and through the CLI."""
 
 import asyncio
 import os

@@ -1,4 +1,4 @@
-"""What passes through a running container, measured: another process in it, and all it writes."""
+"""Benchmark exec latency and log throughput of a running container."""
 
 import time
 from collections.abc import AsyncIterator, Sequence

@@ -1,4 +1,6 @@
-"""One member without disk, network or time: the real core behind the real guard, told what happens line by line."""
+"""One Raft member without disk, network or clock: the real core behind the real guard, driven step by step
+by a test.
+"""
 
 from collections.abc import Callable
 from pathlib import Path
@@ -46,7 +48,7 @@ def command(text: bytes) -> bytes:
 
 
 def all_pieces(store: SnapshotStore, *, stream: int, term: int) -> list[SnapshotPiece]:
-    """Return the pieces of the store's snapshot, which has few, as a leader sends them."""
+    """Return the chunks of the store's small snapshot, as a leader sends them."""
     frames = FramesAhead(store, lambda work: work())
     return SnapshotSender(frames, stream=stream, now=0.0).next_pieces(term, 0.0)
 

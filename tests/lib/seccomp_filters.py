@@ -1,4 +1,4 @@
-"""Seccomp filters to compare with: what libseccomp makes of a profile, and what a filter answers to a call."""
+"""Reference seccomp filters: compile a profile with libseccomp, and evaluate a BPF filter for a system call."""
 
 import os
 import struct

@@ -1,8 +1,8 @@
-"""The product's own source, as the house rules look at it: files, syntax trees and who imports whom.
+"""The product's source as the architecture tests see it: files, syntax trees and the import graph.
 
-Imports are followed wherever they stand (also inside functions, so that nothing hides), except under
-`if TYPE_CHECKING`, which never runs. What the standard library imports inside itself is its own matter, and
-so is what a room prepares when its package is first imported: nothing is called through that.
+Imports are followed everywhere (also inside functions), except under `if TYPE_CHECKING`, which never runs. Imports
+within the standard library are ignored, and so is the setup that a top-level package does on its first import: nothing
+is called through that.
 """
 
 import ast
@@ -16,7 +16,7 @@ ROOMS = ("proto", "cli", "engine", "manager", "worker", "agent_runtime", "deploy
 
 @cache
 def product_files() -> tuple[Path, ...]:
-    """Return every Python file of the rooms except the generated ones, relative to the root."""
+    """Return every Python file of the product's packages except the generated ones, relative to the root."""
     found = (p for room in ROOMS for p in (ROOT / room).rglob("*.py"))
     return tuple(sorted(p.relative_to(ROOT) for p in found if "_pb2" not in p.name and "__pycache__" not in p.parts))
 

@@ -1,6 +1,6 @@
-"""Throw-away copies of this machine with a real sshd each, on a network of their own, and packages to deploy to them.
+"""Throw-away copies of this machine with a real sshd each, on a private network, and packages to deploy to them.
 
-`pyswarm deploy` runs in the namespace of their switch, with an ssh configuration that knows these machines alone.
+`pyswarm deploy` runs in the namespace of their switch, with an ssh configuration that knows only these machines.
 """
 
 import os
@@ -138,7 +138,7 @@ def thin_tarball(out: Path) -> Path:
 
 
 def as_version(package: Path, version: str, out: Path) -> Path:
-    """Return a real package once more, with daemons and commands that tell another version."""
+    """Return a copy of a real package whose daemons and commands report another version."""
     work, made = out / "work", out / package.name
     work.mkdir(parents=True)
     is_deb = package.suffix == ".deb"

@@ -1,7 +1,7 @@
-"""PySyncObj as it is published, beside the one that manager/raft/guard/core.py has set up: for tests of its faults.
+"""Unpatched PySyncObj, beside the copy that manager/raft/guard/core.py patches, for tests that show its bugs.
 
-One member with neither network nor time of its own, told what happens line by line, as scripted_raft.py does it with
-ours. The package is loaded a second time, so that nothing core.py replaced is replaced here.
+One member without network or clock, driven step by step, as scripted_member.py does with ours. The package is loaded a
+second time, so that none of core.py's patches apply here.
 """
 
 import importlib
@@ -16,7 +16,7 @@ START = 100.0
 
 @cache
 def stock() -> ModuleType:
-    """Return a copy of the package `pysyncobj` that nobody has touched."""
+    """Return an unpatched copy of the package `pysyncobj`."""
     names = [name for name in sys.modules if name.split(".")[0] == "pysyncobj"]
     ours = {name: sys.modules.pop(name) for name in names}
     try:
@@ -45,7 +45,7 @@ def entries(first: int, last: int, term: int) -> list[tuple[bytes, int, int]]:
 
 
 class Clock:
-    """`step`: how far it moves with each look at it."""
+    """`step`: how far it advances each time it is read."""
 
     def __init__(self, now: float = START, *, step: float = 0.0) -> None:
         self.now = now

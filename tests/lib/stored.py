@@ -1,4 +1,4 @@
-"""Wait for what others write to a store."""
+"""Wait until a store's snapshot satisfies a condition."""
 
 import asyncio
 from collections.abc import Callable

@@ -55,12 +55,12 @@ static int listener(int type, int port) {
   return line;
 }
 
-static int describe(const struct sockaddr_in6 *client, char *told) {
+static int describe(const struct sockaddr_in6 *client, char *text) {
   static char name[65];
   char address[INET6_ADDRSTRLEN];
   if (!*name) gethostname(name, sizeof name - 1);
   inet_ntop(AF_INET6, &client->sin6_addr, address, sizeof address);
-  return sprintf(told, "%s %s\n", name, address + (IN6_IS_ADDR_V4MAPPED(&client->sin6_addr) ? strlen("::ffff:") : 0));
+  return sprintf(text, "%s %s\n", name, address + (IN6_IS_ADDR_V4MAPPED(&client->sin6_addr) ? strlen("::ffff:") : 0));
 }
 
 static void answer(int line) {
@@ -104,10 +104,10 @@ static void serve(void) {
 /* Returns -1 when the server cannot be reached within two seconds. */
 static int line_to(const char *address, int port, int type) {
   struct sockaddr_in server = {AF_INET, htons(port), {inet_addr(address)}};
-  struct timeval patience = {type == SOCK_STREAM ? 2 : 20};
+  struct timeval timeout = {type == SOCK_STREAM ? 2 : 20};
   int line = socket(AF_INET, type, 0);
-  setsockopt(line, SOL_SOCKET, SO_RCVTIMEO, &patience, sizeof patience);
-  setsockopt(line, SOL_SOCKET, SO_SNDTIMEO, &patience, sizeof patience);
+  setsockopt(line, SOL_SOCKET, SO_RCVTIMEO, &timeout, sizeof timeout);
+ setsockopt(line, SOL_SOCKET, SO_SNDTIMEO, &timeout, sizeof timeout);
   if (!connect(line, (void *)&server, sizeof server)) return line;
   close(line);
   return -1;
@@ -123,9 +123,9 @@ static char *get(int line, const char *path) {
 }
 
 static double spent_by_both(int line) {
-  char *told = get(line, "/cpu");
-  if (!told) fail("ask");
-  return atof(told) + spent_on_first_processor();
+  char *body = get(line, "/cpu");
+ if (!body) fail("ask");
+ return atof(body) + spent_on_first_processor();
 }
 
 static void ask(const char *address, int port, int count, int is_kept) {

@@ -1,6 +1,7 @@
-"""The image of `talker.c` with busybox beside it, and its program in the containers of a lab and outside of them.
+"""Build an image with `talker.c` and busybox, and run that program inside and outside a lab's containers.
 
-python talker.py FOLDER     pushes the image, from where the registry of a lab is reached
+
+python talker.py FOLDER     pushes the image; run it where the lab's registry is reachable
 """
 
 import json
@@ -56,7 +57,7 @@ def said(command: Sequence[str]) -> dict[str, Any]:
 
 @contextmanager
 def meanwhile(command: Sequence[str]) -> Iterator[dict[str, Any]]:
-    """Run a client that goes on until its input ends. What it says in the end is put into what is yielded."""
+    """Run a client until its input is closed. Its final result is stored in the yielded dictionary."""
     report: dict[str, Any] = {}
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as client:
         assert client.stdout is not None

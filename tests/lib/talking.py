@@ -1,4 +1,4 @@
-"""What the tasks of a lab reach, and who reaches them: for the end-to-end tests of networks."""
+"""Check what a lab's tasks can reach and what reaches them, for the end-to-end network tests."""
 
 import socket
 import subprocess
@@ -43,7 +43,7 @@ class Talking:
         return self.lab.host(task.host).run("pyswarm", "container", "exec", task.id, "sh", "-c", script, check=False)
 
     def pages(self, task: Replica, *names: str, seconds: int = 10) -> list[str]:
-        """Return who answers a task under each name, "-" where nobody does within so many seconds."""
+        """Return which server answers a task under each name; "-" if none does within `seconds`."""
         script = f"for name in {' '.join(names)}; do timeout {seconds} wget -qO- http://$name/ || echo -; done"
         return [line.split()[0] for line in self.execute(task, script).stdout.splitlines()]
 
@@ -64,7 +64,9 @@ class Talking:
         return made
 
     def seen_as(self, kind: str, *hosts: str, own_port: int = 0) -> list[str]:
-        """Ask the published port on these hosts or addresses at once, from outside; return whom the task sees."""
+        """Call the published port on these hosts or addresses at once, from outside; return the sources the
+        task sees.
+        """
         addresses = [self.lab.host(name).address if name in self.lab.hosts else name for name in hosts]
         command = self.lab.switch.command(sys.executable, "-c", _ASK, kind, str(PORT), str(own_port), *addresses)
         return subprocess.run(command, capture_output=True, text=True, check=True).stdout.split()

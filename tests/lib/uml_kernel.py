@@ -1,4 +1,4 @@
-"""What every kernel in user-mode needs of this machine, whatever it runs."""
+"""Compile the shared libraries that every user-mode Linux kernel needs on this machine."""
 
 import shutil
 import subprocess

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from typing import Any
 
 _ANSWER_SECONDS = 600.0
-"""It answers at once, unless the machine is paused for others' sake."""
+"""It answers at once, unless the machine is paused to let other work run."""
 _FIRST_PAUSE_SECONDS = 0.02
 _LONGEST_PAUSE_SECONDS = 0.5
 _DELIMITER = b"\xff"
@@ -32,7 +32,7 @@ class GuestAgent:
         self._unread = b""
 
     def synchronize(self, seconds: float) -> None:
-        """Return once it answers, and drop what was on the line. Raises TimeoutError when nobody does."""
+        """Wait until the agent answers, and discard pending data on the line. Raises TimeoutError."""
         mark = secrets.randbelow(1 << 31)
         self._line.settimeout(seconds)
         # The first byte ends half a command, if there is one; the agent complains of that before it answers.
@@ -50,7 +50,7 @@ class GuestAgent:
             if time.monotonic() > deadline:
                 self._ask("guest-exec", path="/bin/kill", arg=["-9", str(pid)])
                 raise TimeoutError(f"{' '.join(command)[:200]} did not end within {seconds:.0f} s")
-            time.sleep(pause)  # the agent tells nothing by itself
+            time.sleep(pause)  # the agent sends no notifications
             pause = min(pause * 1.5, _LONGEST_PAUSE_SECONDS)
         texts = [base64.b64decode(said.get(name, "")).decode(errors="replace") for name in ("out-data", "err-data")]
         return Ran(said.get("exitcode", 128 + said.get("signal", 0)), texts[0], texts[1])

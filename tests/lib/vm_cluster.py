@@ -1,4 +1,4 @@
-"""A cluster of the two machines of vm_pair.py, and what tests ask of its networks: vm1 manages, vm2 works."""
+"""A cluster of the two machines of pair.py, with probes for its networks: vm1 is the manager, vm2 the worker."""
 
 import json
 from dataclasses import dataclass, field
@@ -11,7 +11,9 @@ CLIENT_ADDRESS = "10.78.0.99"
 """Of a client that is no node: a namespace on vm2's card, which reaches vm1 alone."""
 
 HEARTBEAT = "20s"
-"""An emulated processor that starts a program is silent for longer than a node may be with the usual period."""
+"""While an emulated processor starts a program, a node can miss heartbeats for longer than the default
+period allows.
+"""
 
 LONG_ANSWER_BYTES = 200_000
 
@@ -20,7 +22,7 @@ mkdir -p /www/cgi-bin; cd /www
 printf '#!/bin/sh\\necho; echo $REMOTE_ADDR\\n' > cgi-bin/caller; chmod +x cgi-bin/caller
 yes "$0" | head -c {LONG_ANSWER_BYTES} > long
 exec httpd -f -p 0.0.0.0:80"""
-"""Tells who calls, and has a long page that repeats its argument."""
+"""Reports the client's address, and has a long page that repeats its argument."""
 
 
 def web_server(word: str, *, on: CabledMachine, **others: object) -> dict[str, object]:
@@ -79,7 +81,7 @@ class Cluster:
         return "" if ran.status else ran.output
 
     def troubles(self) -> str:
-        """Return what the nodes say is wrong with their network."""
+        """Return the network problems that the nodes report."""
         names = [machine.name for machine in self.machines]
         nodes = json.loads(self.manager.check("pyswarm", "node", "inspect", *names))
         return "\n".join(each["What"] for node in nodes for each in node["Status"].get("NetworkTroubles") or ())

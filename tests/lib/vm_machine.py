@@ -1,7 +1,7 @@
-"""One virtual machine: its power switch, directories of this machine in it, commands.
+"""One virtual machine: power control, directories shared from this machine, and commands.
 
 Its kernel is Debian's user-mode-linux, an ordinary process: no KVM is needed, and programs run at this machine's speed
-but for their system calls. It has one processor.
+except for their system calls. It has one processor.
 """
 
 import os
@@ -89,7 +89,7 @@ class Machine:
         return self._agent.run(["/usr/bin/env", "-C", "/root", "HOME=/root", *command], seconds=seconds)
 
     def check(self, *command: str, seconds: float = COMMAND_SECONDS) -> str:
-        """Run a command and return what it printed. Raises CommandFailed with what it said."""
+        """Run a command and return what it printed. Raises CommandFailed with its output."""
         ran = self.run(*command, seconds=seconds)
         if ran.status:
             said = f"{ran.output[-3000:]}{ran.errors[-3000:]}"
@@ -121,7 +121,7 @@ class Machine:
         return 0.0
 
     def cut_power(self) -> None:
-        """Pull its plug; nothing happens when it is off. What it had not synced is lost."""
+        """Cut its power; does nothing when it is off. Unsynced data is lost."""
         if self._process is not None:
             os.killpg(self._process.pid, signal.SIGKILL)
             self._process.wait()

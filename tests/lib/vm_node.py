@@ -1,4 +1,4 @@
-"""What the tests in a virtual machine ask of the node there."""
+"""Queries of the pyswarm node inside a virtual machine."""
 
 import json
 import time
@@ -23,7 +23,7 @@ _Found = TypeVar("_Found")
 
 
 def until(what: str, look: Callable[[], _Found | None]) -> _Found:
-    """Return what `look` finds, once it does. The machine tells nothing by itself."""
+    """Poll until `probe` returns a result; the machine sends no notifications."""
     deadline = time.monotonic() + WAIT_SECONDS
     while not (found := look()):
         assert time.monotonic() < deadline, f"after {WAIT_SECONDS:.0f} s still not: {what}"
@@ -32,7 +32,7 @@ def until(what: str, look: Callable[[], _Found | None]) -> _Found:
 
 
 def records(machine: Machine, *words: str) -> list[dict[str, Any]]:
-    """Return what a listing command of pyswarm tells; nothing while the node is not ready."""
+    """Return the records of a pyswarm listing command; none while the node is not ready."""
     ran = machine.run("pyswarm", *words, "--format", "json")
     return [json.loads(line) for line in ran.output.splitlines()] if ran.status == 0 else []
 

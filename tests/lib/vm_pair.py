@@ -56,7 +56,7 @@ class CabledMachine(Machine):
             "qemu-system-x86_64", "-nodefaults", "-no-user-config", "-display", "none", "-m", _MEMORY,
             "-accel", "tcg", "-cpu", "Westmere",
             "-kernel", str(kernel), "-initrd", str(initrd), "-append", _KERNEL_WORDS,
-            # Nobody writes to the disk, but user-mode Linux locks it in a way that QEMU takes for a writer's.
+            # The disk is not written to, but user-mode Linux locks it in a way that QEMU takes for a write lock.
             "-drive", f"file={self._disk},format=raw,if=virtio,snapshot=on,file.locking=off",
             "-device", "virtio-rng-pci",
             "-chardev", "file,id=console,path=/dev/stdout,append=on", "-serial", "chardev:console",

@@ -1,4 +1,4 @@
-"""A volume plugin as Docker's protocol has it, on a socket of its own."""
+"""A fake volume plugin that speaks Docker's plugin protocol on a unix socket."""
 
 import json
 import socketserver
@@ -42,7 +42,7 @@ class _Handler(BaseHTTPRequestHandler):
         self.wfile.write(told)
 
     def log_message(self, *_: object) -> None:
-        """Say nothing: a unix socket's clients have no address."""
+        """Log nothing: a unix socket's clients have no address."""
 
 
 @contextmanager

@@ -1,6 +1,6 @@
 """A `World` for tests of volumes: tasks are slow to stop, and every overlap of two writers is recorded.
 
-It schedules as the leader does, with one long-lived table, so a task that nobody wakes stays pending.
+It schedules as the leader does, with one long-lived table, so a task that is never woken stays pending.
 """
 
 from collections import Counter

@@ -1,9 +1,10 @@
 """A cluster on a virtual clock: the real decisions, applied to a snapshot, with simulated agents that obey them.
 
+
     world = World(nodes=3); world.create(spec); world.settle()
 
-`settle` lets managers decide and agents act until nothing changes and no moment is left to wait for; it fails
-when that takes more rounds than any honest change needs, so a decision that never comes to rest is found.
+`settle` lets managers decide and agents act until nothing changes and no timer is pending. It fails when that takes
+more rounds than any legitimate change needs, which exposes decisions that never converge.
 """
 
 from collections.abc import Callable
@@ -55,7 +56,7 @@ class World:
         """Nodes whose agents do nothing."""
         self.after_round: list[Callable[[World], None]] = []
 
-    # -- what people do
+    # -- user actions
 
     def create(self, spec: ServiceSpec) -> Service:
         self.apply(services.create_service(self.seen, spec, new_id=self.new_id).changes)
@@ -113,7 +114,7 @@ class World:
         """The task's program ends well."""
         self._report(task, TaskState.COMPLETE)
 
-    # -- what is seen
+    # -- queries
 
     def service(self, name: str) -> Service:
         found = self.seen.service_by_name(name)
@@ -134,7 +135,7 @@ class World:
         return [t for t in self.tasks(name) if t.is_live and t.spec_version == version]
 
     def running(self, name: str) -> list[Task]:
-        """Tasks that really run: on a live node, whatever is wished of them."""
+        """Tasks that actually run on a live node, whatever their desired state."""
         return [t for t in self.tasks(name) if t.state is TaskState.RUNNING and t.node_id not in self.dead]
 
     # -- time
@@ -147,7 +148,7 @@ class World:
         raise AssertionError(f"the world did not come to rest in {ROUNDS_MAX} rounds")
 
     def round(self, *, not_after: float = inf) -> float | None:
-        """Decide, act, and let time pass to the next moment; return None at rest, else the time."""
+        """Decide, act, and advance to the next timer; return None when settled, else the time."""
         moments = []
         changed = False
         for service_id in sorted({s.id for s in self.seen.services()} | {t.service_id for t in self.seen.tasks()}):

@@ -1,8 +1,8 @@
-"""A simulated node: an agent that speaks to the dispatcher as the real one does, and containers that outlive it.
+"""A simulated node: an agent that talks to the dispatcher as the real one does, and containers that outlive it.
 
-It can lose power (containers die), be frozen (containers go on, the agent does nothing) and be cut off (what it says
-and hears waits or is lost). Its disk can be full (it rejects tasks) and its runtime can hang (tasks make no progress);
-it reports both as conditions. Everything it does takes a while, drawn from the seed.
+It can lose power (containers die), be frozen (containers go on, the agent does nothing) and be cut off (its messages in
+both directions are delayed or lost). Its disk can be full (it rejects tasks) and its runtime can hang (tasks make no
+progress); it reports both as conditions. Every action takes a time drawn from the seed.
 """
 
 import asyncio
@@ -41,10 +41,10 @@ HEALTH_SECONDS = (0.0, 0.8)
 """Until a health check passes for the first time."""
 
 PATIENCE_SECONDS = 3.0
-"""So long a container may be ill before its agent gives it up."""
+"""How long a container may be unhealthy before its agent gives it up."""
 
 JOB_SECONDS = (0.5, 6.0)
-"""What a job's container works."""
+"""How long a job's container runs."""
 
 
 @dataclass
@@ -83,7 +83,7 @@ class SimAgent:
         self.tasks: dict[str, Held] = {}
         self.views = Views()
         self.outages: list[tuple[float, float | None]] = []
-        """From when until when it could not be heard."""
+        """The start and end times of its outages."""
         self.fault = ""
         """The type of the condition that the node has."""
         self.conditions: tuple[NodeCondition, ...] = ()
@@ -116,7 +116,7 @@ class SimAgent:
             return
         self._boots += 1
         for held in self.tasks.values():
-            # The journal says what ran; nothing of it runs now.
+            # The journal lists what ran; none of it runs now.
             if TaskState.STARTING <= held.status <= TaskState.RUNNING:
                 held.status = TaskState.FAILED
             held.is_running = False
@@ -189,7 +189,7 @@ class SimAgent:
             await asyncio.sleep(self._rng.uniform(*RETRY_SECONDS))
 
     async def _way(self) -> DispatcherEdge:
-        """Be heard by the leader there is; raises Unavailable when nothing comes back in time."""
+        """Reach the current leader; raises Unavailable when no response comes in time."""
         await self._goes_on.wait()
         try:
             async with asyncio.timeout(CALL_SECONDS):
@@ -273,7 +273,7 @@ class SimAgent:
         for task_id, assignment in sorted(assigned.items()):
             held = self.tasks.get(task_id)
             if held is not None:
-                # A desired state never goes back: a new leader may hold back a stop that the last one has told.
+                # A desired state never goes back: a new leader may hold back a stop that the previous one has sent.
                 if assignment.task.desired_state >= held.assigned.task.desired_state:
                     had_to_stop, held.assigned = held.must_stop, assignment
                     if held.must_stop and not had_to_stop:

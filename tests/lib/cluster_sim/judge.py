@@ -1,4 +1,4 @@
-"""What must hold in every moment of a simulated cluster: judged at every commit and at every start of a container."""
+"""Invariants of a simulated cluster, checked at every commit and at every container start."""
 
 from collections.abc import Mapping
 
@@ -21,7 +21,7 @@ OVERTAKEN_SECONDS = 1.0
 
 
 class InvariantBroken(AssertionError):
-    """A promise that a run did not keep."""
+    """A run violated an invariant."""
 
 
 class Judge:
@@ -30,7 +30,7 @@ class Judge:
         self._given_up: set[str] = set()
         """Tasks whose node was lost: a replacement may run beside what runs there still, unheard of."""
         self._begun: dict[str, dict[int, float]] = {}
-        """The moments that the runs of schedules were for, by service and run."""
+        """The scheduled time of each run of a schedule, by service and run."""
         self._have_run: set[str] = set()
         """Services that were seen to run at least once, by name."""
         self.placements = 0
@@ -63,7 +63,7 @@ class Judge:
             self._judge_placement(new, seen, now)
 
     def _service_written(self, service: Service) -> None:
-        """No moment of a schedule has two runs, and where that is forbidden no two runs are active."""
+        """No scheduled time has two runs, and no two runs are active where the policy forbids it."""
         if service.spec.schedule is None or not service.job_status.scheduled_at:
             return
         begun = self._begun.setdefault(service.id, {})
@@ -122,7 +122,7 @@ class Judge:
     def _node_lost(self, node: Node, seen: Snapshot, now: float) -> None:
         self.nodes_lost += 1
         self._given_up |= {task.id for task in seen.tasks_of_node(node.id)}
-        # The virtual wall clock is the loop's: outages and commits are told by one clock.
+        # The virtual wall clock is the loop's, so outages and commits are timed by one clock.
         longest = max((end or now) - began for began, end in [*self._agents[node.id].outages[-3:], (now, now)])
         if longest <= BLIP_SECONDS:
             raise InvariantBroken(f"{node.id} was declared down for a blip of {longest:.2f} s")

@@ -1,4 +1,4 @@
-"""What must hold of the networks of a simulated cluster, judged by what its nodes know and run."""
+"""Network invariants of a simulated cluster, checked against what its nodes know and run."""
 
 from collections.abc import Mapping
 
@@ -23,7 +23,7 @@ class NetworkJudge:
         self._stopped_at: dict[str, float] = {}
         """By task that was serving: when it was committed that it shall stop."""
         self.releases = 0
-        """Stops that were told before their time was up."""
+        """Stops that were sent before their deadline."""
 
     def committed(self, commit: Commit, now: float) -> None:
         for event in commit.events:
@@ -65,7 +65,7 @@ class NetworkJudge:
                     raise InvariantBroken(f"task {task.id} is told to stop, and {agent.node_id} sends it connections")
 
     def what_is_untold(self, seen: Snapshot) -> str:
-        """Return which nodes know something else of their networks than the store says."""
+        """Return the nodes whose network views differ from the store."""
         behind = [id for id, agent in self._agents.items() if not same_views(agent.views, views_due(seen, id))]
         return f"the views of {behind} are not the store's" if behind else ""
 

@@ -1,9 +1,9 @@
-"""Run one seed: a whole cluster on a virtual clock, with faults, changes of its services, and a judge.
+"""Run one seed: a whole cluster on a virtual clock, with faults, service changes and invariant checks.
 
-The manager is the real one but for consensus and the network: store, writer, dispatcher with its liveness, orchestrator
-and scheduler run as they do in a daemon. Consensus is a group of one that is slow and changes its leader; nodes and
-their agents are simulated (agent.py). Faults last `FAULT_SECONDS`; then everything heals, and within `PEACE_SECONDS`
-exactly what is wanted must run.
+The manager is the real one except for consensus and the network: store, writer, dispatcher with its liveness tracking,
+orchestrator and scheduler run as they do in a daemon. Consensus is a slow single-member group that changes its leader;
+nodes and their agents are simulated (agent.py). Faults last `FAULT_SECONDS`; then everything heals, and within
+`PEACE_SECONDS` exactly the desired tasks must run.
 
 Everything random comes from the seed.
 """
@@ -81,7 +81,7 @@ NETWORKS = (NetworkSpec("back", subnets=(Subnet("10.9.0.0/26"),)), NetworkSpec("
 
 
 class Broken(Exception):
-    """A seed that shows a defect: what was broken, and the end of the story."""
+    """A seed that shows a defect: the violated invariant, and the tail of the trace."""
 
     def __init__(self, seed: int, why: BaseException, story: Iterable[str]) -> None:
         super().__init__("\n".join([f"seed {seed}: {type(why).__name__}: {why}", *story]))
@@ -109,7 +109,7 @@ class _LoopClock:
 
 
 class _SlowConsensus(SingleNodeConsensus):
-    """A proposal takes a while each way: it can be lost before it counts, and count without anybody being told."""
+    """A proposal is delayed each way: it can be lost before it commits, or commit without the caller learning of it."""
 
     def __init__(self, store: Store, rng: random.Random) -> None:
         super().__init__(store)
@@ -219,7 +219,7 @@ class Simulation:
         self._leading.add_done_callback(self._ended)
 
     async def _aside(self, decide: Callable[[], T], *, tasks: int) -> T:
-        """Decide on the view of now, and come late with it: as a thread does that takes its time."""
+        """Decide on the current snapshot and return the result late, as a slow thread does."""
         decision = decide()
         await asyncio.sleep(self.rng.uniform(*DECISION_SECONDS))
         return decision
@@ -234,7 +234,7 @@ class Simulation:
             leading.cancel()
             await asyncio.wait([leading])
 
-    # -- the judge's eyes
+    # -- invariant checks
 
     async def _watch(self) -> None:
         _, commits = self.store.view_and_watch(limit=1_000_000)
@@ -264,7 +264,7 @@ class Simulation:
     def _tell(self, what: str) -> None:
         self.story.append(f"{asyncio.get_running_loop().time():10.3f} {what}")
 
-    # -- what people do
+    # -- user actions
 
     def _services(self) -> list[ServiceSpec]:
         specs = [self._service(f"s{number}") for number in range(self.rng.randint(1, 3))]
@@ -306,7 +306,7 @@ class Simulation:
         )
 
     async def _write(self, decide: Any) -> None:
-        """What a person does, and does again until a leader has taken it."""
+        """A user's write, retried until a leader accepts it."""
         while True:
             try:
                 await self.writer.update(decide, attempts=20)

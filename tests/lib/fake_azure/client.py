@@ -1,4 +1,4 @@
-"""The real provider in front of the fake, on a clock that its pauses move."""
+"""The real Azure provider connected to the fake, on a clock that its pauses advance."""
 
 import hashlib
 from dataclasses import dataclass, field, replace

@@ -1,4 +1,6 @@
-"""The resource manager: the requests that `pyswarm deploy` makes. Work goes on when somebody asks how it stands."""
+"""Fake Azure Resource Manager, for the requests of `pyswarm deploy`. An operation advances when its status
+is polled.
+"""
 
 import json
 import re

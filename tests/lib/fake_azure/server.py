@@ -1,4 +1,4 @@
-"""The fake behind HTTP, and the environment that leads `pyswarm deploy` to it and to nothing else."""
+"""The fake Azure's HTTP server, and the environment that points `pyswarm deploy` to it and to nothing else."""
 
 import json
 import os
@@ -19,7 +19,9 @@ from lib.fake_azure.world import Reply, Request, World, error, token_for
 
 
 class FakeAzure(ExitStack):
-    """Listens from `with` on. `/metadata/…` answers a machine by its address, `/machines/NAME/metadata/…` anybody."""
+    """Listens once entered. `/metadata/…` identifies a machine by its address; `/machines/NAME/metadata/…` is open to
+    all.
+    """
 
     def __init__(self, host: str = "127.0.0.1") -> None:
         super().__init__()
@@ -37,7 +39,7 @@ class FakeAzure(ExitStack):
         return self
 
     def listen(self, host: str, port: int) -> str:
-        """Answer there as well, as at the metadata service's address in a namespace of one's own."""
+        """Listen on another address too, such as the metadata service's in a private namespace."""
         server = _Server((host, port), _Handler)
         server.azure = self
         thread = threading.Thread(target=server.serve_forever, args=(0.005,))
@@ -91,7 +93,7 @@ class _Server(ThreadingHTTPServer):
     request_queue_size = 128
 
     def server_bind(self) -> None:
-        """Without asking a name server for the host's name."""
+        """Bind without a DNS lookup of the host's name."""
         TCPServer.server_bind(self)
 
 

@@ -1,4 +1,4 @@
-"""What machines talk to: blobs, key vaults and the metadata service."""
+"""The Azure services that machines call: blobs, key vaults and the metadata service."""
 
 import json
 from time import time
@@ -55,7 +55,7 @@ def metadata(world: World, request: Request, machine: VirtualMachine | None, wha
     if what == "instance":
         compute = {"name": machine.name, "location": machine.scale_set["location"], "zone": machine.zone}
         compute |= {"vmSize": machine.scale_set["sku"]["name"], "priority": machine.profile.get("priority", "")}
-        # A public address of the Standard kind is not told.
+        # The metadata service does not report a public address of the Standard SKU.
         ipv4 = {"ipAddress": [{"privateIpAddress": machine.address, "publicIpAddress": ""}]}
         return Reply(200, {"compute": compute, "network": {"interface": [{"ipv4": ipv4}]}})
     if what == "identity/oauth2/token":

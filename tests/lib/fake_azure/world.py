@@ -1,4 +1,4 @@
-"""What exists in the fake, and what a test may do to it."""
+"""The state of the fake Azure, and the operations that a test can perform on it."""
 
 import base64
 import json

@@ -59,7 +59,7 @@ def fill_disk(cluster: GrayCluster, host: LabHost) -> Iterator[IsRepaired]:
     disk = os.statvfs(ballast.parent)
     with ballast.open("wb") as file:
         os.posix_fallocate(file.fileno(), 0, disk.f_bavail * disk.f_frsize - 64 * 1024)
-    # The rest, which fallocate cannot take without room for its extents. dd ends with ENOSPC.
+    # The rest, which fallocate cannot take without free space for its extents. dd ends with ENOSPC.
     subprocess.run(["dd", "if=/dev/zero", f"of={ballast}.rest", "bs=1k"], capture_output=True, check=False)
     yield lambda: False
     ballast.unlink()

@@ -141,7 +141,7 @@ class AgentsProcess:
             async def one(number: int) -> None:
                 async with turns:
                     identity = await _identity(bootstrap, token, f"{prefix}-{number:04}")
-                # Each begins with another manager, as machines do that were joined by different people.
+                # Each begins with another manager, as machines do that were joined independently.
                 at = number % len(managers)
                 asked = managers[at:] + managers[:at]
                 self._agents.append(SimulatedAgent(f"{prefix}-{number:04}", identity, asked, self._seen))
@@ -202,7 +202,7 @@ async def _identity(bootstrap: Any, token: str, name: str) -> Identity:
 
 
 def _read_without_news(message: dispatcher_pb2.AssignmentsMessage) -> Told:
-    """News of networks are received, but not read: each node does that on its own processor."""
+    """Network updates are received but not decoded: each real node does that on its own processor."""
     rest = [assignment for assignment in message.assigned if assignment.WhichOneof("what") not in ("network", "packed")]
     return read_assignments(
         dispatcher_pb2.AssignmentsMessage(type=message.type, assigned=rest, withdrawn=message.withdrawn)

@@ -1,4 +1,4 @@
-"""What the phases of a run cost, as rows for people and as named figures for the last line."""
+"""The cost of each phase of a scale run, as human-readable rows and as named figures for the last line."""
 
 from collections import Counter
 from collections.abc import Sequence
@@ -26,7 +26,7 @@ class Phase:
     reports: int
     api_seconds: dict[str, list[float]]
     failure: str = ""
-    """Why the phase did not come through; "" when it did."""
+    """Why the phase did not complete; "" when it did."""
 
     @property
     def api_all(self) -> list[float]:
@@ -62,7 +62,7 @@ def print_calls(phases: Sequence[Phase], failures: Sequence[str]) -> None:
 
 
 def figures_of(phases: Sequence[Phase], *, tasks: int, dispatch_seconds: list[float]) -> dict[str, Any]:
-    """Return the named figures of the phases there were; what did not come through has None, and says so."""
+    """Return the named figures of the phases that ran; a phase that did not complete has None and is marked as such."""
     done = {phase.name: phase for phase in phases if not phase.failure}
     fill, rest = done.get("fill"), done.get("rest")
     every_call = [value for kind in calls_of(phases).values() for value in kind]

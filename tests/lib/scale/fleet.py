@@ -1,4 +1,4 @@
-"""All simulated agents of a cluster, spread over a few processes (agents.py), and what they have seen together."""
+"""All simulated agents of a cluster, spread over a few processes (agents.py), and their combined statistics."""
 
 import asyncio
 import json
@@ -14,7 +14,7 @@ from lib.scale.managers import cpu_seconds
 
 AGENTS_PER_PROCESS = 500
 OPENINGS_AT_ONCE = 60
-"""Nodes are not switched on in one moment, and all of these, with the managers, share the processors of one machine."""
+"""Real nodes do not all start at once, and these share one machine's processors with the managers."""
 
 LOOK_SECONDS = 0.25
 LINE_BYTES_MAX = 64 * 1024 * 1024
@@ -24,7 +24,7 @@ PROCESS = Path(__file__).with_name("agents.py")
 @dataclass
 class Fleet:
     logs: Path
-    """Folder for what the processes say: thousands of lost sessions are no reading for a terminal."""
+    """Folder for the processes' logs: thousands of lost sessions would flood a terminal."""
 
     dispatch_seconds: list[float] = field(default_factory=list)
     reports: int = 0
@@ -74,7 +74,7 @@ class Fleet:
         return sum(a["tasks"] for a in await asyncio.gather(*(_ask(p, "kill", count=n) for p, n in asked)))
 
     async def look(self) -> None:
-        """Take in what happened since the last look."""
+        """Collect what happened since the last poll."""
         answers = await self._ask_all("look")
         self.open = sum(answer["open"] for answer in answers)
         self.running = sum(answer["running"] for answer in answers)
@@ -84,7 +84,7 @@ class Fleet:
             self.dispatch_seconds += answer["dispatch_seconds"]
 
     async def until(self, holds: Callable[["Fleet"], bool]) -> None:
-        """Look until `holds(self)`."""
+        """Poll until `holds(self)`."""
         await self.look()
         while not holds(self):
             await asyncio.sleep(LOOK_SECONDS)

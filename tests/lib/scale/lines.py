@@ -1,6 +1,6 @@
-"""A leader's real dispatcher and agents' sessions with it in one process: no connections, and nobody else who decides.
+"""A leader's real dispatcher and its agent sessions in one process, without connections or other control loops.
 
-For tests on a virtual clock, and for measuring what telling costs the leader.
+For tests on a virtual clock, and for measuring what sending assignments costs the leader.
 """
 
 import asyncio
@@ -98,7 +98,7 @@ class Leader:
         kinds: Collection[str] = ALL_KINDS,
         **opening: Any,
     ) -> "Line":
-        """Open a session of a node, which describes itself as it is stored unless told otherwise.
+        """Open a node's session. By default the node describes itself as it is stored.
 
         `opening`: further fields of the OpenSessionRequest.
         """

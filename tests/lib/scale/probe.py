@@ -1,7 +1,7 @@
-"""What a person or a tool waits for at the API: calls of every kind, one after the other, at each manager in turn.
+"""Measure API latency: calls of every kind, one after the other, at each manager in turn.
 
-The kinds are those that people make all day: look at one service, list its tasks, list all nodes, list all services,
-and write something (a config is created, then removed).
+The kinds are the everyday ones: inspect one service, list its tasks, list all nodes, list all services, and write
+something (a config is created, then removed).
 """
 
 import asyncio

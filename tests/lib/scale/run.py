@@ -1,6 +1,6 @@
-"""One cluster of one size from its first agent to its last figure: join, fill, rest, update, failures.
+"""One scale run on a cluster of a given size: join, fill, rest, update, failures.
 
-`measure` returns the figures of one size; what they mean is in docs/reference/performance.md.
+`measure` returns the figures of one size; docs/reference/performance.md explains them.
 """
 
 import asyncio
@@ -42,7 +42,7 @@ AT_ONCE_MIN = 5
 UPDATED = "rolling"
 LOOK_SECONDS = 0.5
 MANY_AGENTS = 2_000
-"""From here on the managers are told to be patient with each other."""
+"""From this size on, the managers use longer timeouts with each other."""
 
 FAILURES_MAX = 200
 
@@ -57,7 +57,7 @@ class Size:
     """Part of the agents that lose power each minute."""
 
     patience_seconds: float = 300.0
-    """What a phase may take at most. One that is not through by then is the last, and the figures say so."""
+    """The timeout of a phase. A phase that exceeds it is the last, and the figures report that."""
 
     phases: tuple[str, ...] = PHASES
 
@@ -84,7 +84,7 @@ class Run:
     dispatch_seconds: list[float] = field(default_factory=list)
 
     async def phase(self, name: str) -> Phase:
-        """Go through a phase, or find that it does not come through, and note what it cost."""
+        """Run a phase until it completes or times out, and record its cost."""
         self.probe.seconds = {}
         cpu, agents_cpu = [manager.cpu_seconds for manager in self.managers.all], self.fleet.cpu_seconds
         entries, reports, began = await self._version(), self.fleet.reports, time.monotonic()
@@ -123,7 +123,7 @@ class Run:
         return max((info.term for info in await self._infos()), default=1) - 1
 
     async def _infos(self) -> list[pb.Info]:
-        """Return what the managers that answer say of themselves."""
+        """Return the info of the managers that respond."""
         asked = (control.GetInfo(pb.GetInfoRequest(), timeout=30) for control in self.controls)
         answers = await asyncio.gather(*asked, return_exceptions=True)
         return [answer for answer in answers if isinstance(answer, pb.Info)]
@@ -198,7 +198,7 @@ class Run:
         return answer.services[0]
 
     async def _ask(self, call: Callable[[Any], Awaitable[Any]]) -> Any:
-        """Return what the first manager to answer says; every failure is noted with those of the probe."""
+        """Return the first manager's response; every failure is recorded with those of the probe."""
         for control in itertools.cycle(self.controls):
             try:
                 return await call(control)

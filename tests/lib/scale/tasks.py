@@ -36,7 +36,7 @@ class Seen:
     """What happened at the agents of one process since it was last asked."""
 
     dispatch_seconds: list[float] = field(default_factory=list)
-    """From a manager's decision to place a task until its agent knows."""
+    """From a manager's decision to place a task until its agent receives it."""
 
     sessions_opened: int = 0
     reports_sent: int = 0
@@ -57,7 +57,7 @@ class SimulatedTasks:
         """There is nothing to wait for."""
 
     async def networks_in_force(self) -> None:
-        """There is no kernel to tell."""
+        """There is no kernel to configure."""
 
     def take(self, told: Told) -> None:
         assert not told.unread
@@ -103,7 +103,7 @@ class SimulatedTasks:
                 )
         self.running = 0
 
-    # -- the life of a task
+    # -- the lifecycle of a task
 
     def _go_on(self, held: Held) -> None:
         """Begin the next step, unless one is under way or there is nothing to do."""

@@ -1,4 +1,4 @@
-"""All deciders, each with the shapes of clusters that it is measured on (parts.py tells how one is made)."""
+"""Cluster shapes on which the complexity of each decision function is measured (parts.py explains how to add one)."""
 
 from lib.shapes import (
     azure,

@@ -1,4 +1,4 @@
-"""What the managers of a cloud decide about each other."""
+"""Shapes for the decisions that cloud managers make about each other."""
 
 from functools import partial
 

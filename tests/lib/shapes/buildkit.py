@@ -1,4 +1,4 @@
-"""Shapes of what BuildKit's clients send: options, lists of files, filters; and of what they are told."""
+"""Shapes of what BuildKit's clients send (options, file lists, filters) and of the progress they receive."""
 
 import stat
 from functools import partial

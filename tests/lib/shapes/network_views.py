@@ -1,4 +1,4 @@
-"""Shapes of clusters for what nodes are told of networks."""
+"""Shapes of clusters for the network updates that nodes receive."""
 
 from collections.abc import Sequence
 from functools import partial
@@ -51,7 +51,7 @@ def _many_services(size: int) -> Snapshot:
 
 
 def _followed(seen: Snapshot, changes: Sequence[Change]) -> Work:
-    """Return the filling of a table, its following of a commit, and the telling of both to all nodes."""
+    """Return the work of filling a table, applying a commit to it, and sending both to all nodes."""
     later, events = seen.step(changes, version=seen.version + 1)
 
     def follow() -> object:

@@ -45,7 +45,7 @@ OF_SHOP = {STACK_LABEL: "shop"}
 
 
 def cold(work: Work) -> Work:
-    """Some subnets that were read are remembered: what other shapes have read would count for small sizes alone."""
+    """Parsed subnets are cached: entries left by other shapes would speed up only the small sizes."""
     subnets._read.cache_clear()
     hosts._hosts.cache_clear()
     return work

@@ -1,4 +1,4 @@
-"""Shapes of the images on a node that nobody clears up."""
+"""Shapes of the images on a node where they are never pruned."""
 
 from lib.shapes.parts import NOW, Work, shape
 

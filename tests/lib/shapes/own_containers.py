@@ -1,4 +1,4 @@
-"""Shapes of containers of one's own: many on a node, and one with many of everything."""
+"""Shapes of standalone containers: many on a node, and one with many of everything."""
 
 from functools import partial
 from ipaddress import IPv4Address, IPv4Network

@@ -1,4 +1,4 @@
-"""Shapes of a node's own networks and ports."""
+"""Shapes of a node's standalone networks and ports."""
 
 from functools import partial
 from ipaddress import IPv4Address

@@ -1,10 +1,11 @@
-"""Clusters as people have them, in any size, and who decides about them: what growth is measured on.
+"""Building blocks for shapes: realistic clusters of any size, paired with the decision function to measure on them.
+
 
     @shape(reconcile, "scaled down, all on one node")
     def _(size: int) -> Work: …
 
-A shape makes a cluster of about `size` objects of the kind that matters, and returns the decision about it, ready to be
-taken. Nodes hold ten tasks each where nothing else is said. `ALL` is filled by the other modules of this package.
+A shape builds a cluster of about `size` objects of the kind that matters, and returns the decision as a callable. Nodes
+hold ten tasks each by default. `ALL` is filled by the other modules of this package.
 """
 
 from collections.abc import Callable, Iterable, Sequence

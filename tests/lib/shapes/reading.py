@@ -1,4 +1,4 @@
-"""What is told to nodes and to people: assignments, reports, sessions, explanations, previews, events."""
+"""Shapes for what nodes and users read: assignments, reports, sessions, explanations, previews, events."""
 
 from functools import partial
 
@@ -92,7 +92,7 @@ def _(size: int) -> Work:
     return watch
 
 
-# -- decisions that were taken aside
+# -- decisions that were made in a thread
 
 
 @shape(still_valid, "all tasks have moved on meanwhile")
@@ -130,7 +130,7 @@ def _(size: int) -> Work:
     return judged
 
 
-# -- people
+# -- users
 
 
 @shape(Places.fit, "each service asks for what every other node allows")

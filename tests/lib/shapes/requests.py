@@ -1,4 +1,4 @@
-"""What people ask for: services, stacks, secrets and configs, ports, removed nodes."""
+"""Shapes for user requests: services, stacks, secrets and configs, ports, removed nodes."""
 
 from functools import partial
 from typing import Any

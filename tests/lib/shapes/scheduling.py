@@ -1,4 +1,4 @@
-"""Tasks that wait for a node, with all wishes there are."""
+"""Shapes for the scheduler: pending tasks with every kind of placement requirement."""
 
 from collections.abc import Callable, Iterable
 from functools import partial
@@ -264,7 +264,7 @@ def _(size: int) -> Work:
 
 
 def freed_one_by_one(size: int, services: list[Service]) -> Work:
-    """Return what a leader decides while the tasks of another service end, and none of those that wait has room."""
+    """Return the leader's scheduling work while another service's tasks end and no pending task fits."""
     places = nodes_for(size)
     busy = a_service("busy", replicas=size)
     seen = seen_by(

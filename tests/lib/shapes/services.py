@@ -1,4 +1,4 @@
-"""Services that run for ever: what `reconcile` finds."""
+"""Shapes for `reconcile` on long-running services."""
 
 from lib.builders import a_service, a_task
 from lib.shapes.parts import NOW, Work, nodes, nodes_for, reconciled, replicas, shape

@@ -1,9 +1,9 @@
-"""A disk that forgets what was not synced, as far as the port (manager/raft/disk/files.py) allows it to.
+"""A simulated disk that loses unsynced data, as far as the interface (manager/raft/disk/files.py) allows.
 
-A power cut decides sector by sector (512 bytes) whether what was written since the last sync is there, whether a
-file has its new length, and name by name whether a file made, renamed or deleted since the last sync of its
-directory is. A process that is killed loses nothing: the system wrote it down. A fuse cuts the power at the n-th
-operation, in mid-write if it is one. Bits flip when they are told to, and the disk is full when it is told to be.
+A power cut decides sector by sector (512 bytes) whether data written since the last sync survives, whether a file has
+its new length, and name by name whether a creation, rename or deletion since the last sync of its directory survives. A
+killed process loses nothing, because the kernel has its writes. A fuse cuts the power at the n-th operation, in
+mid-write if it is one. Bit flips and a full disk happen on request.
 """
 
 import errno
@@ -17,7 +17,7 @@ UNLIMITED = 1 << 40
 
 
 class PowerLost(OSError):
-    """Whoever still runs has no disk any more."""
+    """Raised in code that still runs after its disk has lost power."""
 
     def __init__(self) -> None:
         super().__init__(errno.EIO, "the power is off")
@@ -52,7 +52,9 @@ class _File:
         self.dirty.clear()
 
     def fail_to_sync(self) -> None:
-        """Linux tells of it once. From then on it takes for written what was not, and shows it until the power goes."""
+        """Linux reports the error once. It then treats the unwritten data as written, and returns it until power is
+        lost.
+        """
         self.dirty.clear()
 
     def cut_power(self, survives: Callable[[], bool]) -> None:
@@ -73,7 +75,7 @@ Step = tuple[str, str, _File | None, str]
 
 
 class SimDisk:
-    """What of one host outlives its crashes. `mount` gives one incarnation of its process the use of it."""
+    """The state of one host that survives crashes. `mount` gives one incarnation of its process access to it."""
 
     def __init__(self, rng: random.Random) -> None:
         self._rng = rng
@@ -114,7 +116,7 @@ class SimDisk:
 
     @property
     def is_treacherous(self) -> bool:
-        """Whether it is about to refuse something."""
+        """Whether it is about to fail an operation."""
         return self.fuse is not None or self.syncs_fail or self.capacity < UNLIMITED
 
     @property

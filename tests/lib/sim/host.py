@@ -1,8 +1,8 @@
-"""One host of the simulation: a clock, a disk, and the real engine as a process that can be killed and started.
+"""One host of the Raft simulation: a clock, a disk, and the real engine as a process that can be killed and started.
 
-What runs here is `RaftEngine` with its core, guard, journal and snapshots; only its network, its disk, its clock and
-its threads are simulated. A crash takes the process's disk and network away in that instant, and lets the rest of it
-run into the void.
+It runs `RaftEngine` with its core, guard, journal and snapshots; only its network, disk, clock and threads are
+simulated. A crash takes the process's disk and network away in that instant, and lets the rest of it run without
+effect.
 """
 
 import asyncio
@@ -43,11 +43,11 @@ class World(Protocol):
     def trace(self, *event: object) -> None: ...
 
     def broken(self, failure: BaseException) -> None:
-        """A host met something that must never be: end the run."""
+        """A host found an invariant violation: end the run."""
 
 
 class SimEngine(RaftEngine):
-    """The engine, overheard."""
+    """The engine, with hooks for the oracle."""
 
     process: "Process"
 
@@ -62,7 +62,7 @@ class SimEngine(RaftEngine):
 
 
 class Overheard:
-    """A state machine that tells the oracle what it is given."""
+    """A state machine wrapper that reports each applied entry to the oracle."""
 
     def __init__(self, machine: StateMachine, process: "Process") -> None:
         self.machine = machine
@@ -111,7 +111,7 @@ class Process:
             self._judge(lambda: self.host.world.oracle.apply(self.host.name, index, place, payload))
 
     def failed(self, error: BaseException) -> None:
-        """The engine stops itself: it may do so for its disk's sake only."""
+        """The engine stopped itself, which is allowed only after a disk fault."""
         if not self.is_alive:
             return
         self.failure = error
@@ -197,7 +197,7 @@ class SimHost:
     def spawn(self, work: Coroutine[Any, Any, Any]) -> "asyncio.Task[Any]":
         return asyncio.get_running_loop().create_task(work, context=self.context)
 
-    # -- its life
+    # -- its lifecycle
 
     @property
     def is_up(self) -> bool:
@@ -259,7 +259,7 @@ class SimHost:
             running.add_done_callback(lambda done: self._ended(process, done))
         except InvariantBroken as broken:
             world.broken(broken)
-        except Exception as refusal:  # noqa: BLE001 - judged right here
+        except Exception as refusal:  # noqa: BLE001 - checked right here
             self._refused(process, refusal)
 
     def _refused(self, process: Process, refusal: Exception) -> None:
@@ -274,9 +274,9 @@ class SimHost:
             self.world.broken(broken)
 
     def _ended(self, process: Process, done: "asyncio.Task[None]") -> None:
-        """The engine's own end: a stop, or a failure it has told of."""
+        """The engine ended by itself: a stop, or a failure that it has reported."""
         if not process.is_alive:
-            # What a dead process thinks of its end does not matter; it is looked at so that nobody wonders.
+            # A dead process's exception does not matter; it is retrieved so that asyncio does not log it.
             _ = done.cancelled() or done.exception()
             return
         process.is_alive = False
@@ -294,7 +294,7 @@ class SimHost:
         self.world.trace("crash", self.name, power)
         process.is_alive = False
         process.disk.is_gone = True
-        # What was held up while it was paused runs into the void as well.
+        # Callbacks that were held while it was paused now run without effect too.
         self.resume()
         if hasattr(process, "transport"):
             process.transport.close()
@@ -333,7 +333,7 @@ class SimHost:
 
 
 def without_rests() -> Pace:
-    """A thread that rests does so in real time."""
+    """Disable pacing, because a pacing thread sleeps in real time."""
     pace = Pace()
     pace.hurry()
     return pace

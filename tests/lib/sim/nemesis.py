@@ -1,6 +1,6 @@
-"""Do harm to a simulated group, and undo it: one fault at a time, drawn from the seed, several in force at once.
+"""Inject and undo faults in a simulated Raft group: one at a time, drawn from the seed, with several active at once.
 
-What is never done: damage to a majority's disks at one time. No consensus survives that, and none promises to.
+It never damages a majority's disks at one time. No consensus protocol survives that, and none promises to.
 """
 
 import asyncio
@@ -55,7 +55,7 @@ class Nemesis:
                 self.counts[name] = self.counts.get(name, 0) + 1
 
     def make_peace(self) -> None:
-        """Undo everything that is not a crash or damage: `restore_everybody` is for those."""
+        """Undo everything except crashes and disk damage, which `restore_all` handles."""
         self._group.network.heal()
         self._group.network.calm_down()
         for host in self._group.hosts:
@@ -67,7 +67,7 @@ class Nemesis:
             host.snapshot_seconds = 0.0
 
     def restore_everybody(self) -> bool:
-        """Start who is down, have replaced who is damaged; return whether nobody needs it any more."""
+        """Start hosts that are down and replace damaged ones; return whether none is left to restore."""
         for host in self._group.hosts:
             if host.process is not None or host is self._leaving:
                 continue
@@ -120,7 +120,7 @@ class Nemesis:
 
     def _power_cut(self) -> bool:
         if self._rng.random() < 0.1:
-            # The whole house goes dark.
+            # All hosts lose power.
             for host in self._group.hosts:
                 host.crash(power=True)
             return True
@@ -196,7 +196,7 @@ class Nemesis:
         return leader is not None
 
     def _move(self) -> bool:
-        """Have a machine come back under another address, one at a time: when everybody knows where everybody is."""
+        """Bring a machine back under another address, one at a time: only when all members know all addresses."""
         hosts = self._group.hosts
         booked = {host.member for host in hosts}
         if self.is_replacing() or any(host.engine is None or set(host.engine.members()) != booked for host in hosts):
@@ -224,7 +224,7 @@ class Nemesis:
         """Have `host` removed, wiped and added again under a new raft id, however long it takes."""
         old = host.member
         if host.is_damaged and host.process is None:
-            # Damage must be seen: the host tells the world if it is believed.
+            # Damage must be detected: the host fails the run if it starts on a damaged disk.
             await asyncio.wait({host.start()})
         await self._until_done(_remove, host, old.raft_id)
         host.crash(power=False)
@@ -235,7 +235,7 @@ class Nemesis:
         self._leaving = None
 
     async def _until_done(self, ask: Ask, host: SimHost, raft_id: str) -> None:
-        """Ask whoever leads until its committed members are as asked for."""
+        """Ask the current leader until its committed members are as requested."""
         while True:
             leader = self._group.leader()
             if leader is not None and leader.engine is not None:
@@ -291,7 +291,7 @@ async def _add(engine: SimEngine, member: Member, _: str) -> None:
 
 
 async def _is_committed(engine: SimEngine) -> None:
-    """What a leader's log says of its members counts once it is committed. Raises SwarmError while it is not."""
+    """The membership in a leader's log counts once it is committed. Raises SwarmError while it is not."""
     await engine.read_barrier(timeout_seconds=1.5)
     if engine._state.members.last_change_index() > engine._guard.committed:
         raise Unavailable("the last change of members is not committed yet")

@@ -1,8 +1,8 @@
-"""The streams between members, in memory: the real frames, delivered late, never, twice or in another order.
+"""In-memory streams between members: the real frames, delivered late, never, twice or out of order.
 
-Two manners. An orderly link is what TCP gives: what arrives does so in order, and after one lost message nothing
-follows until the sender has noticed and dialled again. A wild link loses, doubles and reorders single messages
-although it stays up: more than a transport of ours would do, and consensus must bear it.
+There are two modes. An orderly link behaves as TCP: messages arrive in order, and after one is lost nothing follows
+until the sender has noticed and dialled again. A wild link loses, duplicates and reorders single messages although it
+stays up: worse than our transport ever is, but consensus must tolerate it.
 """
 
 import asyncio
@@ -184,7 +184,7 @@ class SimTransport:
 
 
 class _Peer:
-    """Somebody to dial, and the stream to it while there is one."""
+    """A peer to dial, and the stream to it while there is one."""
 
     def __init__(self, owner: SimTransport, member: Member) -> None:
         self.owner = owner
@@ -224,7 +224,7 @@ class _Peer:
 
     def stop(self) -> None:
         self.is_stopped = True
-        # What was said last (a hand-over, a farewell) still goes out.
+        # The last messages (a leadership transfer, a farewell) still go out.
         self.session = None
 
 
@@ -267,7 +267,7 @@ class _Session:
         if self._is_broken or self._is_doomed:
             return
         if target.is_closed:
-            # Nobody lives there any more: what arrives is answered by a reset.
+            # Nothing listens there any more: what arrives is answered by a reset.
             self.reset()
             return
         if network.is_cut(self._source.name, target.place.name):
@@ -302,7 +302,7 @@ class _Session:
         self._is_broken = True
         self._target.forget(self)
         if self._peer.session is self:
-            # The sender hears of it in its own time, unless it is its own doing.
+            # The sender learns of it after a delay, unless it caused the reset itself.
             self._source.call_at(asyncio.get_running_loop().time(), self._lost)
 
     def _lost(self) -> None:

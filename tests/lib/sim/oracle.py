@@ -1,12 +1,13 @@
-"""Watch over a whole group and stop the run at the first thing that must never be.
+"""Check the safety invariants of a whole Raft group, and stop the run at the first violation.
+
 
     election safety        a term has one leader
     state machine safety   the same payloads at an index on every member, in one order, for ever; none applied twice
     log matching           an entry with the same index and term is the same everywhere, and so is what precedes it
     no write lost          what was acknowledged at an index is what is applied at that index, everywhere
-    told truly             what was reported as not proposed is never applied
+    truthful refusals      what was reported as not proposed is never applied
 
-Linearizability is judged at the end from the clients' history (linearizability.py), progress by simulation.py.
+Linearizability is checked at the end from the clients' history (linearizability.py), progress by simulation.py.
 """
 
 from collections.abc import Iterable, Sequence

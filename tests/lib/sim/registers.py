@@ -1,6 +1,6 @@
-"""What the clients of a simulated group do: registers over the engine itself, or conditional writes to the real store.
+"""Client workloads of a simulated group: registers on the engine itself, or conditional writes to the real store.
 
-Both are the same registers to a client and to the judge (linearizability.py): read, write, compare and set. What is
+Both are the same registers to a client and to the checker (linearizability.py): read, write, compare and set. What is
 under test differs: `Registers` is a toy state machine that is proposed to directly; `StoreRegisters` keeps each
 register in a config object and goes through the store's writer, which retries and must take effect exactly once.
 """
@@ -64,7 +64,7 @@ async def call_registers(process: Process, number: int, key: str, call: Call) ->
 
 def payload_of(number: int, key: str, call: Call) -> bytes:
     assert not isinstance(call, Read)
-    # Nobody expects a register that was never written: that is an empty text here.
+    # No compare expects a register that was never written, so that is encoded as an empty string.
     expected = (call.expected or "") if isinstance(call, CompareAndSet) else None
     return msgspec.msgpack.encode((number, key, expected, call.value))
 

@@ -1,9 +1,10 @@
-"""Run one seed: a group of hosts, its clients and its nemesis, from the first message to the verdict.
+"""Run one seed of the Raft simulation: a group of hosts, its clients and its nemesis, then the final checks.
 
-    build the group · clients and nemesis for `FAULT_SECONDS` · peace · one more write, which everybody must hold
 
-Everything random comes from the seed. What happened is summed up in a digest: the same seed gives the same digest,
-in whatever process it runs (with PYTHONHASHSEED=0, because the core keeps its members in sets).
+    build the group · clients and nemesis for `FAULT_SECONDS` · heal · one more write, which all members must hold
+
+Everything random comes from the seed. A digest summarizes the run: the same seed gives the same digest in any process
+(with PYTHONHASHSEED=0, because the core keeps its members in sets).
 """
 
 import asyncio
@@ -58,7 +59,7 @@ class Report:
 
 
 class Broken(Exception):
-    """A seed that shows a defect: what was broken, and the end of the story."""
+    """A seed that shows a defect: the violated invariant, and the tail of the trace."""
 
     def __init__(self, seed: int, mix: str, why: BaseException, story: list[str]) -> None:
         super().__init__(f"seed {seed} ({mix}): {why}")
@@ -110,14 +111,14 @@ class Simulation:
             self._broken.set_exception(failure)
 
     def leader(self) -> SimHost | None:
-        """Return whoever is sure to lead: of several, the one of the newest term."""
+        """Return the host that believes it leads; of several, the one with the newest term."""
         leading = [h for h in self.hosts if h.engine is not None and h.engine.leadership.is_leader]
         return max(leading, key=lambda h: h.engine.leadership.term if h.engine is not None else 0, default=None)
 
     # -- the course of a run
 
     async def run(self, course: Course | None = None) -> None:
-        """Let the seed's faults happen, or, instead, what `course` says."""
+        """Run the seed's faults, or the script `course` instead."""
         life = asyncio.ensure_future(course(self) if course is not None else self._live())
         try:
             await asyncio.wait({life, self._broken}, return_when=asyncio.FIRST_COMPLETED)
@@ -138,7 +139,7 @@ class Simulation:
             host.start()
 
     async def elected(self) -> SimHost:
-        """Wait until somebody leads, ready or not, and return it."""
+        """Wait until there is a leader, ready or not, and return it."""
         async with asyncio.timeout(PEACE_SECONDS):
             while (leader := self.leader()) is None:  # noqa: ASYNC110 - as fine as virtual time is cheap
                 await asyncio.sleep(0.0005)
@@ -226,7 +227,7 @@ class Simulation:
                     host.process.observe()
 
     async def _end(self) -> None:
-        """Let everybody end, so that nothing outlives the run."""
+        """Stop all hosts, so that nothing outlives the run."""
         for host in self.hosts:
             host.resume()
             host.crash(power=False)
@@ -258,7 +259,7 @@ class Simulation:
                 seen[key] = call.value
 
     async def _operate(self, client: int, host: SimHost, key: str, call: Call) -> Value | bool:
-        """Do one operation and write down what the client was told; False when nothing is known of it."""
+        """Do one operation and record the client's result; False when the outcome is unknown."""
         process = host.process
         assert process is not None
         loop = asyncio.get_running_loop()
@@ -271,7 +272,7 @@ class Simulation:
         result: Value | bool = False
         failure = asyncio.CancelledError() if task.cancelled() else task.exception()
         if not process.is_alive or isinstance(failure, asyncio.CancelledError | OutcomeUnknown):
-            # Whoever answers for a dead process: the client has heard nothing.
+            # A response from a dead process does not count: the client never received it.
             end = None
         elif failure is None:
             result, index, payload = task.result()
@@ -331,7 +332,7 @@ def _run(seed: int, mix: Mix, rules: Rules, course: Course | None) -> Report:
         )
         try:
             report = loop.run_until_complete(run())
-            # What was left behind with nobody to look at it is told when it is collected.
+            # Exceptions that were never retrieved are reported at garbage collection.
             gc.collect()
             if unexpected:
                 raise InvariantBroken(unexpected[0])

@@ -1,14 +1,15 @@
-"""Play a transcript: what is done to a simulated group, line by line, and what it answers.
+"""Play a transcript: commands to a simulated Raft group, line by line, and its responses.
 
-    # why this is told
-    members a b c               first line: who is there from the beginning
-    > stand a                   a's patience is over: it asks to be elected
-    a leads in term 1           what the group answers
+
+    # what this transcript shows
+    members a b c               first line: the initial members
+    > stand a                   a's election timeout expires: it campaigns
+    a leads in term 1           the group's response
     > show
     ...
 
-A transcript is a test and its documentation in one: the runner writes down what happens in the same form, and the
-two must be equal. Commands are the methods of `Stage` below.
+A transcript is both a test and its documentation: the runner records what happens in the same form, and the two must be
+equal. Commands are the methods of `Stage` below.
 """
 
 import asyncio
@@ -148,7 +149,7 @@ class Stage:
         return []
 
     async def do_mute(self, source: str, target: str) -> list[str]:
-        """Nothing that `source` says reaches `target`."""
+        """Drop every message from `source` to `target`."""
         self._group.network.cut.add((source, target))
         return []
 
@@ -166,7 +167,7 @@ class Stage:
         return []
 
     async def do_renew(self, name: str) -> list[str]:
-        """`name` forgets everything it was and begins as a new machine, which nobody knows yet."""
+        """`name` loses all its state and starts as a new machine, unknown to the others."""
         self._hosts[name].crash(power=False)
         self._hosts[name].reborn()
         return await self.do_start(name)
@@ -184,7 +185,7 @@ class Stage:
         members = {host.member.raft_id: host.name for host in self._group.hosts}
         return [_progress(members[raft_id], progress[raft_id]) for raft_id in sorted(progress, key=members.__getitem__)]
 
-    # -- what is seen
+    # -- queries
 
     def _engine(self, name: str) -> SimEngine:
         return process_of(self._hosts[name]).engine
@@ -212,7 +213,7 @@ def _progress(name: str, progress: FollowerProgress) -> str:
 
 
 def _be_patient(host: SimHost) -> None:
-    """Let `host` stand for election only when a transcript says so."""
+    """Let `host` stand for election only on a transcript's command."""
     elections = process_of(host).engine._guard._electing._elections
 
     def put_off(_: float) -> None:

@@ -1,9 +1,9 @@
-"""An asyncio event loop whose time is a number: it jumps to the next timer as soon as nothing is left to do now.
+"""An asyncio event loop on virtual time: it jumps to the next timer as soon as nothing is ready to run.
 
-Everything a host does runs in a context that names it (`HOST`): its tasks, its timers, what it is told by the
-network and its disk threads. That is how one loop holds many hosts: what belongs to a paused one is kept until it
-goes on, and what belongs to one that is gone never runs. Threads are places in virtual time: a job handed to an
-executor runs at one moment, in the order of its executor, and its result is known at a later one.
+Everything a host does runs in a context that names it (`HOST`): its tasks, its timers, and callbacks from the network
+and its disk threads. That is how one loop holds many hosts: a paused host's callbacks are held until it resumes, and
+those of a dead host never run. Threads are simulated: a job handed to an executor runs at one instant, in the order of
+its executor, and its result is delivered at a later one.
 """
 
 import asyncio
@@ -28,9 +28,9 @@ class Machine(Protocol):
     backlog: deque[asyncio.Handle]
 
     def job_seconds(self, *, is_aside: bool) -> tuple[float, float]:
-        """Return how long a job of a thread waits, and how long its result takes to be known.
+        """Return how long a thread's job waits, and how long its result takes to be delivered.
 
-        `is_aside`: it is not the journal's thread but the one for snapshots.
+        `is_snapshot_thread`: the job runs in the snapshot thread, not the journal's.
         """
 
 
@@ -38,7 +38,7 @@ HOST: ContextVar[Machine | None] = ContextVar("host", default=None)
 
 
 class NothingLeftToDo(AssertionError):
-    """Everybody waits and no timer runs: in real time this would hang for ever."""
+    """All tasks wait and no timer is pending: in real time this would hang for ever."""
 
 
 class VirtualLoop(asyncio.BaseEventLoop):
@@ -52,7 +52,7 @@ class VirtualLoop(asyncio.BaseEventLoop):
         return self._time
 
     def hold(self, seconds: float) -> None:
-        """Whoever runs now takes so long and lets nobody else run meanwhile."""
+        """Block the loop for this long, as a slow callback does."""
         self._time += seconds
 
     def _run_once(self) -> None:
@@ -95,7 +95,7 @@ class VirtualLoop(asyncio.BaseEventLoop):
         def work() -> None:
             try:
                 result, error = func(*args), None
-            except Exception as failure:  # noqa: BLE001 - a job's failure belongs to whoever waits for it
+            except Exception as failure:  # noqa: BLE001 - a job's failure belongs to its waiter
                 result, error = None, failure
             self.call_at(max(self._time, start + after), settle, result, error)
 
@@ -116,7 +116,7 @@ class VirtualLoop(asyncio.BaseEventLoop):
         """There are none."""
 
     def _write_to_self(self) -> None:
-        """Nobody sleeps in a system call."""
+        """The loop never sleeps in a system call."""
 
 
 def on_a_virtual_clock(test: Callable[..., Awaitable[None]]) -> Callable[..., None]:

@@ -1,6 +1,7 @@
-"""Somebody who follows the store, on one host after the other, and resumes each time behind what was seen last.
+"""A client that watches the store on one host after another, resuming each time after the last event it received.
 
-Whatever happens to the hosts meanwhile, in the end every object was seen as it is: a watch has no gaps, or says so.
+Whatever happens to the hosts meanwhile, it must end with the current state of every object: a watch either has no gaps
+or reports them.
 """
 
 import asyncio
@@ -19,7 +20,7 @@ class Watcher:
         self._rng = rng
         self._version = 0
         self._seen: dict[str, int] = {}
-        """The version of each register, as it was told."""
+        """The version of each register, as the watch reported it."""
 
     async def run(self) -> None:
         """Follow until cancelled."""
