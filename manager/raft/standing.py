@@ -37,4 +37,4 @@ class Participation:
 
 
 def _removal(by_node_id: str) -> NodeRemoved:
-    return NodeRemoved(f"this manager was removed from the cluster, says manager {by_node_id}")
+    return NodeRemoved(f"this manager was removed from the cluster, according to manager {by_node_id}")

@@ -91,7 +91,7 @@ class LayersDoor(layers_pb2_grpc.LayersServicer):
                 await asyncio.sleep(begun + WAIT_SECONDS - now())
                 begun = now()
                 yield pb.LayerPiece(is_waiting=True, sent_to_all=self._sent_to_all)
-        log.info("layer handed on", layer=request.diff_id, to=current_caller().node_id, bytes=sent)
+        log.info("layer sent to a peer", layer=request.diff_id, to=current_caller().node_id, bytes=sent)
 
     def _check(self, request: pb.AskForImage) -> None:
         root = read_certificates(self._certificates).root

@@ -65,7 +65,7 @@ class Source:
                     async with asyncio.timeout(speed.STALLED_SECONDS if is_patient else speed.WINDOW_SECONDS):
                         piece = await anext(pieces, None)
                 except TimeoutError as error:
-                    raise TooSlow("it has fallen silent") from error
+                    raise TooSlow("it has stopped sending") from error
                 if piece is None:
                     raise Unavailable("it has ended the layer early", remedy="Ask another node.")
                 found = meter.after(
@@ -73,7 +73,7 @@ class Source:
                 )
                 if not piece.is_last:
                     if found is Speed.STALLED:
-                        raise Unavailable("it gets nothing itself", remedy="Ask another node.")
+                        raise Unavailable("it is not receiving the layer itself", remedy="Ask another node.")
                     if found is Speed.SLOW and not is_patient:
                         raise TooSlow("it sends less than 0.5 MB/s")
                     if found is Speed.STARVED and not is_patient and await is_whole_elsewhere():

@@ -185,7 +185,7 @@ async def _until_ready(daemon: Daemon, event: asyncio.Event, *, what: str, remed
     if news not in ended:
         trouble, way_out = among.trouble if daemon is among.worker else ("", "")
         said = daemon.log_tail().strip()
-        reason = trouble or (f"{daemon.name} says:\n{said}" if said else f"{daemon.name} has not said a word")
+        reason = trouble or (f"{daemon.name} says:\n{said}" if said else f"{daemon.name} has logged nothing")
         if not trouble and among.are_busy():
             reason = f"this machine is still busy starting it, and {reason}"
         raise Unavailable(
@@ -194,7 +194,10 @@ async def _until_ready(daemon: Daemon, event: asyncio.Event, *, what: str, remed
         )
     if daemon.fails.is_set() and not event.is_set():
         raise Unavailable(
-            f"{what} did not come up: {daemon.name} ends as soon as it is started, and says:\n{daemon.log_tail()}",
+            (
+                f"{what} did not come up: {daemon.name} exits right after starting; its log ends "
+                f"with:\n{daemon.log_tail()}"
+            ),
             remedy=f"See {daemon.log_file}. {remedy}".rstrip(),
         )
     if daemon.locked.is_set():

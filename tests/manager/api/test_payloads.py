@@ -1,4 +1,4 @@
-"""Secrets and configs through the Control service: what comes in, what is kept, and what never goes out."""
+"""Secrets and configs through the Control service: what is accepted, stored, and never returned."""
 
 import asyncio
 import threading

@@ -1,4 +1,4 @@
-"""RaftOperations: any manager answers for the group, and says who did not answer it."""
+"""RaftOperations: any manager reports the group's status, and lists the members that did not respond."""
 
 from lib.builders import a_node
 from msgspec.structs import replace

@@ -1,4 +1,4 @@
-"""A service goes when it is told to, however many tasks it has and whatever these are doing."""
+"""Removing a service succeeds however many tasks it has, and whatever they are doing."""
 
 import pytest
 from lib.builders import FakeClock, a_cluster, a_node, a_revision, a_service, a_task

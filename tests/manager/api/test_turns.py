@@ -1,4 +1,4 @@
-"""Long answers are made a little at a time: who waits for the event loop gets a turn in between."""
+"""Large responses are encoded in batches, yielding to the event loop in between."""
 
 import asyncio
 from collections.abc import Iterator

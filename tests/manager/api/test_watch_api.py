@@ -1,4 +1,4 @@
-"""Control.Watch: filtered, resumable, and honest about what it cannot tell."""
+"""Control.Watch: filtering, resuming, and errors instead of gaps."""
 
 from collections.abc import AsyncGenerator
 from typing import cast

@@ -1,4 +1,4 @@
-"""Many writes on one stream: each takes effect by itself, in order, and says what became of it."""
+"""Many writes on one stream: each takes effect independently, in order, and gets a result."""
 
 from collections.abc import AsyncIterator
 

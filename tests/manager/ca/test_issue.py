@@ -1,4 +1,4 @@
-"""What a certificate says comes from the CA's record; the request contributes its public key and nothing else."""
+"""A certificate's content comes from the CA's record; the request contributes only its public key."""
 
 import pytest
 from cryptography import x509

@@ -1,4 +1,4 @@
-"""Who has a certificate renewed that has expired: nodes that the cluster knows, by the key it was issued for."""
+"""Renewal of expired certificates: only for nodes that the cluster knows, and with the certified key."""
 
 from collections.abc import AsyncIterator
 from pathlib import Path

@@ -1,4 +1,4 @@
-"""What the leader does when the cluster time itself is corrected, and how a manager with a wrong clock stands back."""
+"""The leader's behaviour when the cluster time is corrected, and how a manager with a wrong clock yields elections."""
 
 from lib.builders import a_cluster, a_node, a_revision, a_service
 from lib.scale.lines import SettableClock, leader_of, time_passes

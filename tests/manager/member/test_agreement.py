@@ -1,4 +1,6 @@
-"""A manager whose state is not the majority's stops, and says what to do; one that cannot tell says so and goes on."""
+"""Corruption check: a manager that differs from the majority stops with a remedy; without a majority it logs and
+continues.
+"""
 
 from collections.abc import Sequence
 

@@ -1,4 +1,4 @@
-"""A manager's key file follows the cluster object: newer keys only, through crashes, and pyswarmd knows in time."""
+"""A manager's key file follows the cluster object: newer keys only, across crashes, with pyswarmd notified in time."""
 
 import asyncio
 from collections.abc import Callable, Sequence
@@ -26,7 +26,9 @@ OLD, NEW, OTHER = b"o" * 32, b"n" * 32, b"x" * 32
 
 
 class LockedManager:
-    """A manager's key file and its follower; `told` has what pyswarmd was told, and which keys opened the file then."""
+    """A manager's key file and its Autolock. `sent` records the keys sent to pyswarmd, and which key opened the file
+    then.
+    """
 
     def __init__(self, directory: Path, first: Kek = NO_KEK) -> None:
         self.directory = directory

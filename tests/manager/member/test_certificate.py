@@ -1,4 +1,4 @@
-"""A manager's own certificate: who gets it, when it is renewed, and what happens to one that lay open."""
+"""The manager certificate: who gets it, when it is renewed, and what happens to one that was stored in plaintext."""
 
 import asyncio
 from collections.abc import AsyncIterator

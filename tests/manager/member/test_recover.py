@@ -1,4 +1,4 @@
-"""A cluster that goes on from a backup, or from one manager's disk, and those who remember the one that is gone."""
+"""Recovering a cluster from a backup or one manager's disk, and its effect on clients of the old cluster."""
 
 import json
 from pathlib import Path
@@ -31,7 +31,7 @@ def force_new_cluster(paths: NodePaths, node_id: str, unlock_key: str) -> None:
 
 
 async def test_who_has_seen_more_than_was_kept_is_told_to_begin_anew(tmp_path: Path):
-    """What the new cluster does gets other versions than what the old one did and nobody kept."""
+    """The new cluster never reuses versions that the old one issued after the backup."""
     options, unlock_key = await a_backup(tmp_path)
     paths = NodePaths(tmp_path / "second")
     made = restore(paths, options, CLOCK, SeededEntropy(3))

@@ -1,4 +1,4 @@
-"""Two processes never work on one manager's state: what the second takes for torn, the first has just promised."""
+"""Two processes never open one manager's state: the second would truncate the first one's write as torn."""
 
 import json
 import subprocess

@@ -1,4 +1,4 @@
-"""Whoever has the disk of a locked manager is no manager to the others. Real managers, each a process of its own."""
+"""A copy of a locked manager's disk grants no manager access. Uses real managers, each in a separate process."""
 
 import asyncio
 import shutil

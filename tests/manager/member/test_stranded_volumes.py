@@ -1,4 +1,4 @@
-"""After a restore, the operator is told which services wait for a removed node, and how to reattach their data."""
+"""After a restore, the report lists the services that wait for a removed node, and how to reattach their data."""
 
 from pathlib import Path
 

@@ -1,4 +1,4 @@
-"""A member that comes back under another address is found there: by whom it greets, by all once the log says so."""
+"""A member that returns at a new address is found there: first by the peers it dials, then by all through the log."""
 
 from pathlib import Path
 

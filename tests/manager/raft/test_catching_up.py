@@ -1,4 +1,4 @@
-"""A manager that joins holds the leader's state before it counts: nobody waits for it meanwhile."""
+"""A joining manager catches up as a learner before it votes, and blocks no writes meanwhile."""
 
 import asyncio
 import threading
@@ -16,7 +16,7 @@ from pyswarm.proto.errors import FailedPrecondition
 
 
 class Restoring:
-    """Holds up whoever restores a snapshot, until it may go on."""
+    """Blocks snapshot restores until released."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
         self.has_begun, self.may_end = threading.Event(), threading.Event()
@@ -55,7 +55,7 @@ async def test_writes_go_on_while_a_second_member_restores_the_state(
 async def test_who_is_up_to_date_is_added_while_another_newcomer_restores_the_state(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Two managers join at once. Whoever adds one holds up all that leave until it is done (api/raft.py)."""
+    """Two managers join at once. Adding one blocks all leave requests until it is done (api/raft.py)."""
     async with raft_lab(tmp_path, 1) as lab:
         (founder,) = lab.members
         second = LabMember(lab, "2")

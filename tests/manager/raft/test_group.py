@@ -302,7 +302,7 @@ async def test_a_snapshot_is_taken_while_writes_go_on(tmp_path: Path) -> None:
 
 
 async def test_a_snapshot_rests_no_more_once_the_journal_has_outgrown_it(tmp_path: Path) -> None:
-    """What is written meanwhile stays in memory: over a large state it would rest for minutes."""
+    """New entries stay in memory meanwhile, and a throttled snapshot of a large state takes minutes."""
     async with raft_lab(tmp_path, 1, replace(SETTINGS, snapshot_bytes=4_000_000)) as lab:
         (member,) = lab.members
         member.engine._snapshots.job._new_pace = lambda: Pace(share=0.000_000_1)

@@ -1,4 +1,4 @@
-"""What a group is worth, from what its members say; and what a real member says of itself."""
+"""Group status derived from member reports, and the reports of real members."""
 
 from pathlib import Path
 

@@ -1,4 +1,4 @@
-"""A manager that was just admitted knows who leads from the leader's first word on, whatever its snapshot knows."""
+"""A new member knows its leader from the first message on, even if its snapshot does not list that leader."""
 
 import asyncio
 from pathlib import Path

@@ -1,4 +1,4 @@
-"""What callers are told about proposals and reads when leadership is lost or not confirmed."""
+"""The outcomes of proposals and reads when leadership is lost or not confirmed."""
 
 import asyncio
 from pathlib import Path
@@ -117,7 +117,7 @@ async def test_reads_that_wait_are_bounded() -> None:
 
 
 async def test_no_entry_is_larger_than_a_batch_of_the_core() -> None:
-    """S7: the core cuts a larger one in pieces, and finishes it twice."""
+    """S7: the core splits a larger one into parts, and finishes it twice."""
     settings = RaftSettings()
     proposals = Proposals(settings.entry_bytes_max, settings.entry_proposals_max, ALL_RULES)
     largest = bytes(settings.payload_bytes_max)
@@ -177,7 +177,7 @@ def test_a_fresh_leader_answers_no_read_before_an_entry_of_its_own_term_is_appli
 
 
 def test_managers_that_stood_still_together_take_that_for_nobodys_silence() -> None:
-    """As on a machine that was paused, or has too much to do: nobody is deposed for it, and no write refused."""
+    """As on a paused or overloaded machine: no leader is deposed, and no write is rejected."""
 
     async def course(group: Simulation) -> None:
         group.found()
@@ -196,7 +196,7 @@ def test_managers_that_stood_still_together_take_that_for_nobodys_silence() -> N
 
 
 def test_a_leader_that_stood_still_alone_proposes_nothing_before_it_knows_that_it_still_leads() -> None:
-    """It would be told by the leader that was elected meanwhile, and nobody would know what became of the write."""
+    """A leader elected meanwhile would depose it, and the outcome of the write would be unknown."""
 
     async def course(group: Simulation) -> None:
         group.found()

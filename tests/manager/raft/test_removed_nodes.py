@@ -1,4 +1,4 @@
-"""A manager whose node was removed from the cluster is told so by whom is left, and takes no part any more."""
+"""A manager whose node was removed learns that from the remaining managers, and stops participating."""
 
 import asyncio
 from pathlib import Path
@@ -35,7 +35,7 @@ async def test_members_whose_nodes_were_removed_learn_it_from_who_is_left_and_ma
             with pytest.raises(NodeRemoved):
                 member.engine.report()
 
-        # Nor when nobody is there to say it again.
+        # The removal also survives a restart with no peer to repeat it.
         await left.stop()
         for member in gone:
             await member.stop()

@@ -39,7 +39,7 @@ class ReadyOffice:
 
 
 def changing(monkeypatch: pytest.MonkeyPatch, directory: Path, rules: Rules) -> tuple[ScriptedMember, Roster]:
-    """Return a leader that has the removal of "c" in its log, not committed, and its roster."""
+    """Return a leader with the uncommitted removal of "c" in its log, and its ConfChanger."""
     a = ScriptedMember(monkeypatch, directory, "bcde", rules=rules)
     a.elect("b", "c")
     for voter in "bc":

@@ -10,7 +10,7 @@ from pyswarm.manager.raft.disk.wal import JournalDamaged
 
 
 def test_a_member_that_has_lost_what_it_acknowledged_stops_and_says_so() -> None:
-    """It could never catch up with the leader that it acknowledged it to, and nobody would see that."""
+    """It could never catch up with the leader that it acknowledged them to, and that would go unnoticed."""
 
     async def course(group: Simulation) -> None:
         group.found()

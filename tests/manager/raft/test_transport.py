@@ -1,4 +1,4 @@
-"""Who may speak to a member: managers of this cluster, under their own name, and nobody else."""
+"""Transport authentication: only managers of this cluster may connect, each under its certified identity."""
 
 import asyncio
 import logging
@@ -42,7 +42,7 @@ async def lab(tmp_path: Path) -> AsyncIterator[RaftLab]:
 
 
 async def hung_up_on(member: LabMember, context: ssl.SSLContext | None, *said: bytes, last_word: bytes = b"") -> bool:
-    """Connect, say something, and return whether the member hung up with that last word and nothing else."""
+    """Connect, send data, and return whether the member closed the connection after sending exactly `last_word`."""
     host, _, port = member.member.raft_addr.rpartition(":")
     async with asyncio.timeout(PATIENCE_SECONDS):
         try:
@@ -259,7 +259,7 @@ async def test_certificates_are_renewed_while_writes_go_on_and_none_is_lost(tmp_
         for renewed in lab.members:
             lab.certificates.issue(renewed.certificates, renewed.member.node_id)
             before = len(acknowledged)
-            # Every link to and from it is made anew, with the new certificate at one end or at both.
+            # Every link to and from it is reconnected, with the new certificate at one end or at both.
             for incoming in list(renewed.engine._transport._accepted):
                 incoming.abort()
             for peer in renewed.engine._transport._peers.values():

@@ -1,4 +1,4 @@
-"""The data key: made once, kept from others, wrapped when there is something to wrap it with."""
+"""The data key: created once, private, and wrapped if there is a KEK."""
 
 from pathlib import Path
 
@@ -224,7 +224,7 @@ def test_a_key_is_forgotten_when_no_file_and_nobody_at_work_needs_it(tmp_path: P
 
 
 def test_the_key_of_a_file_that_is_finished_while_the_files_are_looked_at_is_kept(tmp_path: Path) -> None:
-    """It is nobody's work any more by then: it is among the files, because those are looked at last."""
+    """The file is no longer open by then, but it is found on disk because that is checked last."""
     sealer = open_sealer(tmp_path)
     salt = sealer.new_salt(SYSTEM_ENTROPY)
     at_work = [sealer.for_file(b"t", salt)]

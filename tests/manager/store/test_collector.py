@@ -1,4 +1,4 @@
-"""The garbage collector does not look at what the store holds, and all else is as ever."""
+"""The garbage collector skips the store's objects, and otherwise works as normal."""
 
 import asyncio
 import gc

@@ -1,4 +1,6 @@
-"""Writes that come while others are under way leave together after them; only a crowd waits for company."""
+"""Group commit: writes that arrive while others are in flight are released together; only large batches
+wait for more.
+"""
 
 import asyncio
 from collections.abc import Callable
@@ -18,7 +20,7 @@ SOON = 10.0
 
 
 class Harbour:
-    """Writes that have left and are under way, by name; `end` gives one its outcome."""
+    """The released, in-flight writes by name; `end` completes one."""
 
     def __init__(self) -> None:
         self.departures = Departures()
@@ -70,7 +72,7 @@ async def harbour(monkeypatch: pytest.MonkeyPatch) -> Harbour:
 
 @pytest.fixture
 async def loaded(harbour: Harbour) -> Harbour:
-    """As many under way as leave without waiting, and `w1`, `w2` waiting."""
+    """The most writes that are released without waiting are in flight, and `w1` and `w2` are waiting."""
     for number in range(ALONE_MAX):
         await harbour.begin(f"alone{number}")
     await harbour.begin("w1", "w2")
@@ -105,7 +107,7 @@ async def test_those_that_wait_leave_together_when_all_before_them_have_ended(lo
 
 @pytest.fixture
 async def crowd(loaded: Harbour) -> Harbour:
-    """As many under way as make a crowd, which had waited for each other."""
+    """A large batch (CROWD_MIN writes that waited for each other) is in flight."""
     names = [f"c{number}" for number in range(CROWD_MIN - 2)]
     await loaded.begin(*names)
     await loaded.end(*loaded.under_way)

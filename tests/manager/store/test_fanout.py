@@ -1,4 +1,4 @@
-"""Telling followers: each gets exactly what it selected, and those who wanted something else cost nothing."""
+"""Fanout: each watcher gets exactly what it selected, and unrelated watchers cost nothing."""
 
 import pytest
 from lib.builders import a_node, a_service, a_task

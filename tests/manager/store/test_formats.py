@@ -1,4 +1,4 @@
-"""Managers of two versions share one log: nobody writes what another cannot read, nobody passes over what he cannot."""
+"""Managers of two versions share one log: none writes what another cannot read, and none skips what it cannot read."""
 
 import asyncio
 from pathlib import Path
@@ -110,7 +110,7 @@ def test_steps_of_tasks_cost_next_to_nothing_while_managers_are_upgraded() -> No
 
 
 class Managers:
-    """Three real members with stores, of which each says what it reads."""
+    """Three real members with stores, each reporting the format that it reads."""
 
     def __init__(self, lab: raft_lab.RaftLab) -> None:
         self.lab = lab
@@ -171,7 +171,7 @@ async def test_what_is_new_is_written_once_the_last_manager_is_upgraded(
             await caught_up(member, version)
             assert cast("Store", member.ledger).digest() == store.digest()
 
-        # Whoever goes back to the old version is told, and does not take part with holes.
+        # A manager that is downgraded gets an error, and does not run with incomplete state.
         stale = (await lab.followers())[0]
         await stale.stop()
         monkeypatch.setattr(formats, "FORMAT", 1)

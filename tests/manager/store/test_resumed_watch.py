@@ -1,4 +1,4 @@
-"""Coming back to a watch: everything after the version one has, or a clear word that it is not remembered."""
+"""Resuming a watch: it delivers everything after the given version, or fails if that has been compacted."""
 
 import pytest
 from lib.builders import a_node, a_task

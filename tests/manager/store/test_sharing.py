@@ -1,4 +1,4 @@
-"""What many objects have in common is kept once, and nobody can tell by what is written out."""
+"""Interning: parts that many objects share are stored once, without affecting their encoding."""
 
 import msgspec
 from lib.builders import a_node, a_revision, a_service, a_task

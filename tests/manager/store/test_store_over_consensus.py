@@ -1,4 +1,4 @@
-"""Store, writer and consensus together: what one room relies on when it uses all three."""
+"""Store, writer and consensus together: what a package that uses all three relies on."""
 
 import asyncio
 

@@ -1,4 +1,4 @@
-"""Following the store: nothing is missed, nothing is told twice, and a gap is never silent."""
+"""Store watches: nothing is missed, nothing is delivered twice, and a gap is never silent."""
 
 import asyncio
 import threading

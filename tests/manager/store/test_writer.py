@@ -1,4 +1,4 @@
-"""Writing: exactly once whatever consensus can tell, decided again when overtaken, nothing held in flight."""
+"""The writer: exactly once despite unknown outcomes, retried on conflict, and no locks held in flight."""
 
 import asyncio
 from collections.abc import AsyncIterator, Callable
@@ -49,7 +49,7 @@ def no_quorum(consensus: "ScriptedConsensus", payload: bytes) -> tuple[int, byte
 
 
 class ScriptedConsensus:
-    """Does with each proposal what the script says, then commits; says of leadership what it is told."""
+    """Handles each proposal as scripted, then commits. Reports the leadership that it was given."""
 
     def __init__(self, store: Store, *script: Step, leadership: Leadership = LEADING) -> None:
         self.store = store
@@ -275,7 +275,7 @@ def another_leaders_write(consensus: ScriptedConsensus) -> None:
 
 
 async def test_a_refusal_is_decided_on_a_view_that_is_known_to_be_up_to_date() -> None:
-    """Who was deposed without knowing it would otherwise refuse what fits the state that the others have."""
+    """A leader that was deposed without noticing would otherwise reject what the current state allows."""
     writer, _, consensus = a_writer()
     await writer.write([Create(a_node("n1"))])
     consensus.behind = another_leaders_write

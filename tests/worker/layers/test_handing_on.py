@@ -1,4 +1,4 @@
-"""Nodes fetch images from each other over TLS, and go on elsewhere when that fails."""
+"""Nodes fetch images from each other over TLS, and fall back to other sources on failure."""
 
 import asyncio
 import os

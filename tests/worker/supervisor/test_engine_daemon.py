@@ -83,7 +83,7 @@ async def test_the_socket_stays_the_same_file_whoever_is_killed_or_restarted(
     await announced(paths)
     assert first.process is not None
     first.process.signal(signal.SIGKILL)
-    with suppress(ChildProcessError):  # its keeper was quicker
+    with suppress(ChildProcessError):  # its supervisor reaped it first
         os.waitid(os.P_PID, first.process.pid, os.WEXITED | os.WNOWAIT)  # noqa: ASYNC222
     await announced(paths)
     engine = first.process

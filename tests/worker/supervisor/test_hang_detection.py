@@ -1,4 +1,4 @@
-"""Slow processes are told from hung ones by what they did while their event loop was silent."""
+"""Slow processes are distinguished from hung ones by what they did while their event loop was unresponsive."""
 
 from collections.abc import Callable
 from dataclasses import replace

@@ -23,7 +23,7 @@ RIGHT, WRONG, NEXT = "SWMKEY-1-right", "SWMKEY-1-wrong", "SWMKEY-1-next"
 
 
 async def say(_: str) -> None:
-    """Nobody listens."""
+    """Discard progress messages."""
 
 
 @pytest.fixture

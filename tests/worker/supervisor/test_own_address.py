@@ -1,4 +1,4 @@
-"""An address that a cluster is to be found at leads to this machine."""
+"""The advertise address must lead to this machine."""
 
 import socket
 

@@ -1,4 +1,4 @@
-"""pyswarmd waits for daemons that are busy, gives up on idle ones with a reason, and says that it waits."""
+"""pyswarmd waits for busy daemons, times out on idle ones with a reason, and reports progress meanwhile."""
 
 import asyncio
 import os

@@ -15,7 +15,7 @@ from pyswarm.worker.supervisor.requests import Leave, read
 
 
 async def say(_: str) -> None:
-    """Nobody listens."""
+    """Discard progress messages."""
 
 
 @pytest.fixture

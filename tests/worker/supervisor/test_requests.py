@@ -1,4 +1,4 @@
-"""What pyswarmd is asked on its socket."""
+"""Parsing of requests on pyswarmd's socket."""
 
 from typing import Any
 

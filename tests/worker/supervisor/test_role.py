@@ -1,4 +1,4 @@
-"""pyswarmd gives the node the role it is told: nothing of another manager stays, and no two changes mix."""
+"""pyswarmd applies the assigned role: no state of an earlier manager remains, and changes do not interleave."""
 
 import asyncio
 from collections.abc import AsyncIterator
@@ -21,7 +21,7 @@ WORKER = NodeRecord(node_id="n1", cluster_id="c1", role="worker", managers=(Mana
 
 
 class Node(Membership):
-    """Tells of each manager that began to run."""
+    """Records each manager that starts."""
 
     def __init__(self, paths: NodePaths) -> None:
         super().__init__(paths)
@@ -103,7 +103,7 @@ async def test_a_demotion_that_a_crash_of_pyswarmd_cut_short_is_ended_by_the_nex
 
 
 async def test_managers_that_come_and_go_while_the_role_changes_are_kept(node: Node, monkeypatch: pytest.MonkeyPatch):
-    """They do just then: the worker tells of them once."""
+    """The manager list changes at exactly that time, and the worker reports it only once."""
     present = (ManagerAddress("n3", "third:2377"),)
     stop = node.daemons.manager.stop
 

@@ -1,4 +1,4 @@
-"""What a node is to its cluster after one operation and the next."""
+"""The node record after each membership operation."""
 
 from dataclasses import replace
 from typing import Any

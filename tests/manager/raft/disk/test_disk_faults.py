@@ -1,4 +1,4 @@
-"""A slow disk costs neither leadership nor a promise; a full or broken one stops the member, and it says why."""
+"""A slow disk costs neither leadership nor durability; a full or broken one stops the member with an error."""
 
 import asyncio
 import errno

@@ -1,4 +1,4 @@
-"""A group's state taken off one member's disk, and planted as the first state of a group of one."""
+"""Reading a group's state from one member's disk, and writing it as the initial state of a single-member group."""
 
 import asyncio
 from pathlib import Path

@@ -1,4 +1,4 @@
-"""Both threads that write the journal: the order of what they are given, how failures are told, how they end."""
+"""The Python and native disk threads: job order, error reporting and shutdown."""
 
 import asyncio
 import errno
@@ -50,7 +50,7 @@ def read(directory: Path) -> list[bytes]:
 
 
 async def append(thread: DiskThread, wal: Wal, content: bytes, mark: int, *, may_wait: bool = True) -> None:
-    """Append and return when it was told; raises what was told."""
+    """Append and wait for the callback; raise the error that it received."""
     told: asyncio.Future[None] = asyncio.get_running_loop().create_future()
 
     def tell(failure: BaseException | None) -> None:

@@ -1,4 +1,4 @@
-"""The write-ahead log: what a crash leaves is taken up, what no crash explains is refused."""
+"""The write-ahead log: recovery from torn writes, and rejection of corruption."""
 
 from pathlib import Path
 from random import Random
@@ -54,7 +54,7 @@ def test_a_frame_larger_than_a_segment_gets_one_of_its_own(tmp_path: Path) -> No
 
 
 def test_a_frame_that_could_not_be_synced_is_on_the_disk_once_it_was_read_again(tmp_path: Path) -> None:
-    """The system shows it all the same, and takes it for written: whoever reads it counts on it."""
+    """After a failed sync the kernel still returns the data and treats it as written, and the reader relies on it."""
     disk = SimDisk(Random(1))
 
     def opened() -> tuple[Wal, list[bytes]]:

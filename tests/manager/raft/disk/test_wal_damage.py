@@ -41,7 +41,7 @@ class Written:
 
 @contextmanager
 def written(contents: list[bytes]) -> Iterator[Written]:
-    """A log as a crash leaves it: the last segment keeps the room that was reserved."""
+    """A log as a crash leaves it: the last segment still has its preallocated space."""
     with tempfile.TemporaryDirectory() as name:
         log = Wal(Path(name), SEALER, segment_bytes=SEGMENT_BYTES)
         assert list(log.recover()) == []

@@ -442,7 +442,7 @@ def test_what_is_under_way_to_a_silent_follower_is_bounded(member: Make) -> None
 
 
 def test_a_follower_whose_answers_were_lost_is_sent_to_again(member: Make) -> None:
-    """Its link to the leader broke and the leader's to it did not: nobody ever answers what fills the window."""
+    """Only its stream to the leader broke, so the appends that fill the window are never answered."""
     a = member()
     a.elect("b", "c")
     for _ in range(40):
@@ -486,7 +486,7 @@ def test_who_was_removed_is_neither_followed_nor_elected_nor_answered(member: Ma
 
 
 def snapshot_pieces(directory: Path, stream: int, texts: Iterable[bytes]) -> list[SnapshotPiece]:
-    """Return all pieces of a snapshot of entry 50 as a leader of term 3 sends them."""
+    """Return all chunks of a snapshot of entry 50, as a leader of term 3 sends them."""
     store = SnapshotStore(directory / f"leader-{stream}", Sealer(b"e" * 32))
     store.prepare()
     header = SnapshotHeader((NOOP_COMMAND, 49, 2), (NOOP_COMMAND, 50, 2), (ScriptedMember.named("b"),))

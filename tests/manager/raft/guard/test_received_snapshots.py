@@ -1,4 +1,4 @@
-"""Who is a member once a snapshot was received: what it says, whatever this member's log or its own snapshot said."""
+"""A received snapshot defines the membership, overriding this member's log and its earlier snapshot."""
 
 from collections.abc import Awaitable, Callable
 from functools import partial
@@ -12,7 +12,7 @@ from pyswarm.proto.errors import OutcomeUnknown
 
 
 def test_a_change_of_members_that_only_the_replaced_log_held_is_forgotten() -> None:
-    """A leader that is cut off removes a member, and nobody hears of it."""
+    """A partitioned leader removes a member, and the change is never replicated."""
 
     async def course(group: Simulation) -> None:
         deposed, *others = await begun(group)
@@ -113,7 +113,7 @@ def header_index(host: SimHost) -> int:
 
 
 async def unknown(work: Callable[[], Awaitable[None]]) -> None:
-    """Do what nobody can tell the outcome of."""
+    """Run work whose outcome is unknown."""
     try:
         await work()
     except OutcomeUnknown:

@@ -1,4 +1,4 @@
-"""A snapshot that somebody waits for is written without rests, and how it ended is looked at."""
+"""A snapshot that a caller waits for is written unthrottled, and its outcome is checked."""
 
 import asyncio
 import gc

@@ -1,4 +1,4 @@
-"""Snapshots to a follower, where links live and die each by itself."""
+"""Snapshot transfer to a follower, when the two directions of a link fail independently."""
 
 from collections.abc import Iterator
 from pathlib import Path
@@ -54,8 +54,9 @@ def heartbeats(a: ScriptedMember, seconds: float) -> Iterator[None]:
 
 
 def test_a_follower_whose_word_that_it_has_installed_was_lost_is_asked_again(leader: ScriptedMember) -> None:
-    """Found by the simulator: the follower's link broke with that answer on it and the leader's to it did not, so
-    the leader waited for ever for a word that had been said, kept patient by heartbeats."""
+    """Found by the simulator: only the follower's stream broke, losing that reply. Heartbeat replies kept the transfer
+    from timing out, so the leader waited forever.
+    """
     sent = pieces(leader)
     assert [p.number for p in sent] == [0, 1, 2, 3]
     leader.hear("b", SnapshotReply(2, sent[0].stream, len(sent)))
@@ -115,7 +116,7 @@ def test_a_snapshot_whose_entries_came_by_appends_meanwhile_is_not_installed_ove
 
 @pytest.fixture
 def far_behind(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> ScriptedMember:
-    """As `leader`, with a snapshot of more pieces than are under way at once."""
+    """Like `leader`, with a snapshot of more chunks than fit in flight at once."""
     frames = [b"%d" % n for n in range(40)]
     return leading_behind(monkeypatch, tmp_path, (NOOP_COMMAND, 1, 0), (TAIL[0][0], 2, 1), frames)
 

@@ -117,7 +117,7 @@ def test_a_frame_larger_than_the_buffer_is_read_and_its_room_given_back() -> Non
 
 
 async def say(lab: RaftLab, directory: Path, frames: Sequence[bytes], *, address: str) -> None:
-    """Say something to the member as a manager of its cluster, until it hangs up or all is said."""
+    """Send frames to the member as a manager of its cluster, until all are sent or it closes the connection."""
     (member,) = lab.members
     host, _, port = member.member.raft_addr.rpartition(":")
     sender = Member("raft-9", "node-9", address, address)
@@ -161,7 +161,7 @@ def test_a_member_that_is_told_anything_by_anybody_with_a_certificate_goes_on(
         async with raft_lab(directory / str(len(list(directory.iterdir()))), 1) as lab:
             peer = lab.certificates.issue(directory / "peer", "node-9")
             await say(lab, peer, frames, address=address)
-            # A newer term deposes it, until it is elected again: nobody else stands.
+            # A newer term deposes it until it is elected again; there is no other candidate.
             async with asyncio.timeout(PATIENCE_SECONDS):
                 while not await still_writes(lab):
                     pass
