@@ -1,6 +1,6 @@
-"""Write the reference pages that are made of the code: `python docs/generate.py`, or `make docs`.
+"""Generate the command and stack file references from the code: `python docs/generate.py`, or `make docs`.
 
-A test compares them with what this makes, so that they tell of every command, flag and key there is.
+A test compares the committed pages with this output, so that they list every command, flag and key.
 """
 
 from collections.abc import Iterator, Mapping
@@ -24,16 +24,16 @@ def pages() -> Mapping[str, str]:
 
 _COMMANDS = """# Commands
 
-`pyswarm COMMAND --help` tells the same. `swarm init` and `init` are one command, as are `container ls` and `ps`,
-`image rm` and `rmi`, and whatever else Docker's users type without the noun.
+`pyswarm COMMAND --help` prints the same text. Docker's short forms are aliases: `init` for `swarm init`, `ps` for
+`container ls`, `rmi` for `image rm`, and so on.
 
-`pyswarm --host HOST COMMAND`, or `PYSWARM_HOST`, asks another machine's manager. What acts on a node's own containers,
-images, volumes or daemons is typed on that node.
+`pyswarm --host HOST COMMAND`, or `PYSWARM_HOST`, connects to a manager on another machine. Commands that act on a
+node's containers, images, volumes or daemons must run on that node.
 
-`pyswarm deploy` has [a page of its own](../guides/deploying.md).
+`pyswarm deploy` has [its own page](../guides/deploying.md).
 
-Exit status: 0 when it is done, 1 when it could not be, 125 when the command was not understood, 130 after Ctrl-C.
-`exec` ends as the program does.
+The exit status is 0 on success, 1 on failure, 125 for a usage error and 130 after Ctrl-C. `exec` exits with the
+program's status.
 """
 
 
@@ -56,20 +56,20 @@ def _command(words: str) -> str:
     usage = " ".join(command.collect_usage_pieces(click.Context(command)))
     rows = [f"| `{_cell(option)}` | {_cell(text)} |" for option, text in _options(command)]
     table = ["", "| option | what it does |", "|---|---|", *rows] if rows else []
-    told = (command.help or "").strip()
+    description = (command.help or "").strip()
     return "\n".join(
-        [f"### {words}", "", told, "", "```", f"pyswarm {words} {usage}", EXAMPLES[words], "```", *table, ""]
+        [f"### {words}", "", description, "", "```", f"pyswarm {words} {usage}", EXAMPLES[words], "```", *table, ""]
     )
 
 
 def _find(words: str) -> click.Command:
-    found: click.Command = cli
+    command: click.Command = cli
     for word in words.split():
-        assert isinstance(found, click.Group)
-        below = found.get_command(click.Context(found), word)
-        assert below is not None, words
-        found = below
-    return found
+        assert isinstance(command, click.Group)
+        subcommand = command.get_command(click.Context(command), word)
+        assert subcommand is not None, words
+        command = subcommand
+    return command
 
 
 def _options(command: click.Command) -> Iterator[tuple[str, str]]:
@@ -86,11 +86,11 @@ def _cell(text: str) -> str:
 
 # --- stack files
 
-_STACK_FILES = """# Keys of stack files
+_STACK_FILES = """# Stack file keys
 
-A stack file is a Compose file, version 3 or without a version. Keys mean what the Compose specification says; those
-marked *ours* exist here alone and are explained [below](#ours). A key that is ignored is warned of, one that is refused
-stops the deploy before anything is changed. [Bringing a Compose file](../guides/compose-files.md) has examples.
+A stack file is a Compose file, version 3 or without a version. Keys follow the Compose specification, except for
+pyswarm's [extensions](#extensions). An ignored key causes a warning, and a refused key stops the deploy before
+anything is changed. [Compose files](../guides/compose-files.md) has examples.
 Privileges and devices need [a node that allows them](container-security.md#what-services-may-have).
 """
 
@@ -130,20 +130,20 @@ _SECTIONS: Mapping[str, v.Vocabulary] = {
     "secrets.NAME, configs.NAME": v.PAYLOAD,
 }
 
-_OURS: Mapping[str, str] = {
+_EXTENSIONS: Mapping[str, str] = {
     "readiness": "a health check whose failure keeps new connections away and leaves the task running",
-    "drain_delay": "how long a task that is to stop goes on while nobody new is sent to it",
-    "move_config": "how tasks may be moved to other nodes, by a drain or to spread them again",
-    "volume_policy": "while the node with its volumes is away: `wait` for it, or start elsewhere with `empty` ones",
-    "schedule": "when a job runs: five cron fields and what goes with them",
+    "drain_delay": "how long a stopping task keeps running after it has left load balancing",
+    "move_config": "how tasks may be moved to other nodes, by a drain or a rebalance",
+    "volume_policy": "if the node with its volumes is unavailable: `wait`, or start elsewhere with `empty` ones",
+    "schedule": "when a job runs: five cron fields and related options",
     "affinities": "services to be near to or away from, as `service!=db` or `service==cache@node.labels.zone`",
     "strategy": "`spread` (the emptiest node) or `binpack` (the fullest that fits)",
-    "priority": "of tasks that wait at the same time, the highest chooses its node first",
+    "priority": "the pending task with the highest priority is scheduled first",
     "max_delay": "the longest pause between restarts, up to which it doubles; 0 for no pause",
     "progress_deadline": "how long a task may make no progress before it has failed; 0 for never",
-    "canary": "how many tasks are updated first, and watched: a list of numbers or percentages",
+    "canary": "how many tasks are updated and monitored first: a list of numbers or percentages",
     "propagation": "`rolling` replaces the tasks for a new version, `in-place` the file in them",
-    "signal": "what a program is sent when its file was replaced in place",
+    "signal": "the signal that a program gets when its file is replaced in place",
 }
 
 
@@ -151,8 +151,10 @@ def stack_files() -> str:
     parts = [_STACK_FILES]
     for where, keys in _SECTIONS.items():
         parts += [f"## `{where}`" if where != "top level" else "## Top level", ""]
-        taken = ", ".join(f"`{key}`" + (" (*ours*)" if key in _OURS else "") for key in sorted(keys.supported))
-        parts += [f"Carried out: {taken}.", ""]
+        supported = ", ".join(
+            f"`{key}`" + (" (*extension*)" if key in _EXTENSIONS else "") for key in sorted(keys.supported)
+        )
+        parts += [f"Supported: {supported}.", ""]
         if others := {**keys.ignored, **keys.refused}:
             rows = [
                 f"| `{key}` | {'ignored' if key in keys.ignored else 'refused'} | {_cell(others[key])} |"
@@ -160,11 +162,11 @@ def stack_files() -> str:
             ]
             parts += ["| key | | why, or what to do instead |", "|---|---|---|", *rows, ""]
     parts += [
-        "## Ours",
+        "## Extensions",
         "",
         "| key | meaning |",
         "|---|---|",
-        *(f"| `{key}` | {text} |" for key, text in _OURS.items()),
+        *(f"| `{key}` | {text} |" for key, text in _EXTENSIONS.items()),
         "",
     ]
     return "\n".join(parts)
