@@ -13,6 +13,7 @@ _UNSAFE: Final = re.compile(
     r"\u2028\u2029"  # line and paragraph separators
     r"\udc80-\udc9f]"  # undecodable bytes that `surrogateescape` would write as 8-bit C1
 )
+_UNINDENTED_LINE: Final = re.compile(r"\n(?!  )")
 _WHITESPACE_ESCAPES: Final = str.maketrans({"\t": r"\t", "\n": r"\n", "\r": r"\r"})
 
 
@@ -28,7 +29,7 @@ def escape_line(text: str) -> str:
 
 def escape_message(text: str) -> str:
     """Escape a message that may have several lines, and indent all but the first so that none looks like a new one."""
-    return escape_text(text.replace("\r\n", "\n")).replace("\n", "\n  ")
+    return _UNINDENTED_LINE.sub("\n  ", escape_text(text.replace("\r\n", "\n")))
 
 
 def _escape(match: re.Match[str]) -> str:
