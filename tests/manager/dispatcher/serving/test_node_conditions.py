@@ -93,8 +93,11 @@ async def test_an_agent_neither_sets_nor_clears_what_the_leader_observes():
         line.say(heartbeat(conditions=conditions(DISK_FULL)))
         await time_passes(0.5)
         assert list(since_by_type(leader)) == [CLOCK_SKEW, DISK_FULL]
-        await connect(leader)
+        await connect(leader, time=1e9)
         assert list(since_by_type(leader)) == [CLOCK_SKEW]
+        await connect(leader)  # an older agent sends no time, so nothing else would ever clear it
+        await time_passes(0.5)
+        assert since_by_type(leader) == {}
 
 
 @on_a_virtual_clock
