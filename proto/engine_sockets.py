@@ -80,8 +80,13 @@ def is_mounted(file: Path) -> bool:
             namespace = os.readlink(process / "ns/mnt")
             if namespace not in seen:
                 # The fourth field is the path within the file system that the file is on: proc_pid_mountinfo(5).
-                roots = [line.split()[3] for line in (process / "mountinfo").read_bytes().splitlines()]
-                if any(whole.endswith(root) or root.endswith(whole) for root in roots):
-                    return True
+                for root, point in (line.split()[3:5] for line in (process / "mountinfo").read_bytes().splitlines()):
+                    if (whole.endswith(root) or root.endswith(whole)) and _is_same_file(process, point, file):
+                        return True
                 seen.add(namespace)
     return False
+
+
+def _is_same_file(process: Path, mount_point: bytes, file: Path) -> bool:
+    """Paths alone are ambiguous: on a tmpfs of its own, every node's socket is `/docker.sock`."""
+    return os.path.samefile(file, os.fsencode(process / "root") + mount_point.replace(rb"\040", b" "))
