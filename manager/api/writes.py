@@ -174,7 +174,9 @@ def _remove_config(write: pb.ClusterWrite, _: NewId) -> Decide:
 
 
 def _nothing(_write: pb.ClusterWrite, _: NewId) -> Decide:
-    raise InvalidArgument("a write has no operation that this manager supports", remedy="Use a client of the same version.")
+    raise InvalidArgument(
+        "a write has no operation that this manager supports", remedy="Use a client of the same version."
+    )
 
 
 _DECISIONS: dict[str, Callable[[pb.ClusterWrite, NewId], Decide]] = {

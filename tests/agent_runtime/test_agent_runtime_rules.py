@@ -42,7 +42,7 @@ def test_the_daemon_never_imports_the_command_line_nor_that_one_the_daemon() -> 
 
 
 def test_system_calls_are_made_in_the_kernel_folder_only() -> None:
-    users = [str(path) for path in sources() if "ctypes" in path.read_text() and path.parent.name != "kernel"]
+    users = [str(path) for path in sources() if "ctypes" in path.read_text() and "kernel" not in path.parts[-3:-1]]
     assert users == []
 
 

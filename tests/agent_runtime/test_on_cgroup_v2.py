@@ -15,12 +15,12 @@ pytestmark = [pytest.mark.kernel, pytest.mark.timeout(900)]
 
 ROOT = Path(__file__).parents[2]
 TESTS = {
-    "kernel/test_cgroups.py": "",
-    "kernel/test_cgroup_usage.py": "",
+    "kernel/cgroups/test_manager.py": "",
+    "kernel/cgroups/test_usage.py": "",
     "container/test_confinement.py": "memory or fork or without_a_limit or cpu_limit or oom or device or disk",
     "container/test_what_programs_expect.py": "limits_are",
-    "container/test_adjust.py": "paus or running_container_gets",
-    "container/test_statistics.py": "what_was_used",
+    "container/test_update.py": "paus or running_container_gets",
+    "container/stats/test_collector.py": "what_was_used",
     "container/test_oom_events.py": "",
     "protection/test_node_protection.py": "",
 }

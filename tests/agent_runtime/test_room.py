@@ -46,7 +46,7 @@ async def test_an_image_leaves_an_hour_after_it_was_last_wanted_of_any_daemon(
 
         clock.hours += 2
         has_gone = asyncio.Event()
-        monkeypatch.setattr(inventory.events, "tell_of", lambda *_: has_gone.set())
+        monkeypatch.setattr(inventory.events, "emit_for", lambda *_: has_gone.set())
         monkeypatch.setattr(room, "LOOK_SECONDS", 0)
         async with asyncio.TaskGroup() as tasks, asyncio.timeout(30):
             keeping = tasks.create_task(successor.keep())

@@ -226,7 +226,7 @@ def test_tasks_that_a_paused_update_leaves_as_they_are_are_not_waited_for() -> N
     assert look(web, *old, goal=goal).progress.outcome is Convergence.WORKING, "the second one is still to come"
     progress = look(web, *old, *fresh, goal=goal).progress
     assert (progress.outcome, progress.note) == (Convergence.FAILED, "the update is paused: task t9 failed")
-    assert progress.remedy == "Let it go on: `pyswarm service update --resume web`."
+    assert progress.remedy == "Resume it: `pyswarm service update --resume web`."
 
 
 def sums(state: JobState, message: str = "") -> Service:

@@ -245,7 +245,7 @@ def test_push_says_what_docker_says(pyswarm: Any, runtime: FakeRuntime) -> None:
         "1: digest: sha256:new size: 528\n"
     )
     assert pyswarm.ok("image", "push", "-q", "web:1") == "docker.io/library/web:1\n"
-    assert "before, the image was sha256:old" in pyswarm.run("push", "--compression", "zstd", "-a", "web").err
+    assert "the image's previous digest was sha256:old" in pyswarm.run("push", "--compression", "zstd", "-a", "web").err
     assert runtime.pushed == [("registry:5000/web", False, "gzip"), ("web:1", False, "gzip"), ("web", True, "zstd")]
     assert "denied" in pyswarm.fails("push", "denied:1")
     assert "--all-tags goes with a repository" in pyswarm.fails("push", "-a", "web:1")

@@ -363,7 +363,7 @@ def test_help_comes_without_loading_what_only_commands_need() -> None:
     )
     done = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, check=False, env=os.environ)
     assert done.returncode == 0, done.stderr
-    assert "Make this node the first manager" in done.stdout
+    assert "Initialize a cluster with this node as its first manager" in done.stdout
 
 
 def test_who_types_a_command_of_dockers_that_is_missing_learns_what_to_do_instead(pyswarm: Any) -> None:

@@ -71,10 +71,12 @@ def test_a_registry_that_does_not_answer_changes_no_service(
     registry.tags.clear()
     said = pyswarm.run("service", "update", "-d", "--image", "web:1", "web")
     assert (said.status, image_of(control)) == (0, f"web:1@{OLD}")
-    assert "cannot tell what web:1 is now, so web keeps the image that it has: web:1 was not found" in said.err
+    assert "failed to resolve web:1 to a digest, so web keeps the image that it has: web:1 was not found" in said.err
     said = pyswarm.run("service", "update", "-d", "--image", "web:2", "web")
     assert (said.status, image_of(control)) == (0, "web:2")
-    assert "cannot tell what web:2 is now, so web runs what each node gets for it: web:2 was not found" in said.err
+    assert (
+        "failed to resolve web:2 to a digest, so web runs what each node gets for it: web:2 was not found" in said.err
+    )
 
 
 def test_a_registry_that_keeps_people_waiting_is_named(

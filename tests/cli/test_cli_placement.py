@@ -40,4 +40,4 @@ def test_placement_is_shown_to_people(pyswarm: Any, control: Any):
 
 def test_a_generic_resource_that_is_no_number_is_refused(pyswarm: Any, control: Any):
     said = pyswarm.fails("service", "create", "-d", "--name", "web", "--generic-resource", "gpu=a", "web:1")
-    assert "is not a number of pieces" in said
+    assert "is not a number of units" in said

@@ -112,7 +112,7 @@ def test_an_update_of_somebody_else_in_between_is_not_overwritten(pyswarm: Any, 
     said = pyswarm.run("service", "update", "--no-resolve-image", "--image", "web:2", "web")
     assert said.status == 1
     assert "is at version" in said.err
-    assert "Somebody changed it since you read it" in said.err
+    assert "It was changed since you read it" in said.err
 
 
 def test_ctrl_c_leaves_the_service_alone_and_says_so(pyswarm: Any, cluster: Any) -> None:

@@ -360,7 +360,7 @@ def test_a_job_runs_all_its_tasks_at_once_unless_told_otherwise(pyswarm: Any, co
         (["scale", "web=many"], 1, 'invalid replicas value "many" of web'),
         (["scale", "web=-1"], 1, 'invalid replicas value "-1" of web'),
         (["logs", "--tail", "x", "web"], 1, 'invalid number of lines "x"'),
-        (["logs", "--since", "yesterday", "web"], 1, '"yesterday" is neither a moment nor a length of time'),
+        (["logs", "--since", "yesterday", "web"], 1, '"yesterday" is neither a timestamp nor a length of time'),
     ],
 )
 def test_what_cannot_work_is_refused_before_anything_is_sent(

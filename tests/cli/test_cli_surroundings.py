@@ -81,7 +81,7 @@ def test_a_terminal_is_asked_for(pyswarm: Any, control: Any):
 @pytest.mark.parametrize(
     ("flags", "said"),
     [
-        (("--dns", "resolver"), "name server 'resolver' is no address"),
+        (("--dns", "resolver"), "DNS server 'resolver' is not an IP address"),
         (("--host", "db"), "extra host 'db' is none"),
         (("--sysctl", "kernel.panic=1"), "sysctl 'kernel.panic' is not the container's own"),
         (("--sysctl", "net.ipv4/../../kernel/panic=1"), "is not the container's own"),

@@ -66,7 +66,10 @@ def test_managers_need_the_unlock_key_when_they_are_started_and_follow_its_rotat
     new = locked.pyswarm("unlock-key", "--rotate", "-q", on=SECOND).strip()
     assert new != old
     for name in (FIRST, SECOND):
-        locked.until(lambda name=name: "wrapped anew" in locked.log(name, "pyswarm-manager"), f"{name} to rewrap")
+        locked.until(
+            lambda name=name: "rewrapped this manager's keys" in locked.log(name, "pyswarm-manager"),
+            f"{name} to rewrap",
+        )
     restarted(locked, FIRST)
     assert not unlocked(locked, FIRST, old)
     assert unlocked(locked, FIRST, new)

@@ -38,7 +38,7 @@ def test_init_again_succeeds_only_if_asked_and_only_as_the_node_is(two: Cluster)
 def test_a_machine_that_could_never_open_a_session_is_not_admitted(two: Cluster) -> None:
     with firewall(two.lab.host("m1"), "tcp dport 2377 reject with tcp reset"):
         said = two.refused("join", "--token", token_of(two), "--wait", "1s", "m1", on="w1")
-    assert "no manager has taken this node in within 1 s" in said
+    assert "could not join through any manager within 1 s" in said
     assert "port 2377 of m1" in said
     assert len(two.nodes()) == 1
 
@@ -86,7 +86,7 @@ def test_on_notice_tasks_move_first_and_one_that_cannot_does_not_hold_the_node_b
     left = two.lab.host("w1").run("pyswarm", "leave", "--drain", "--drain-timeout", "8s")
 
     assert "tasks left on this node" in left.stderr
-    assert "the time is over" in left.stderr
+    assert "timed out; tasks left" in left.stderr
     two.until(lambda: [replica.host for replica in two.running("moves")] == ["m1", "m1"], "both replicas on m1")
     assert not two.containers(two.lab.host("w1"))
 

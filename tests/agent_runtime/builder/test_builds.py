@@ -353,7 +353,7 @@ async def test_a_container_becomes_an_image_a_list_of_changes_and_a_tar(node: Bu
     await node.remove("live", force=True)
     imported = await node.import_tar(data, changes=["CMD cat /tmp/new; ls /home /mounted/here"])
     assert await node.run("flat", image=imported.image_id) == (0, ["new", "/home:", "", "/mounted/here:"])
-    with pytest.raises(InvalidArgument, match="is no tar"):
+    with pytest.raises(InvalidArgument, match="is not a tar archive"):
         await node.import_tar(b"text")
     with pytest.raises(InvalidArgument, match="RUN is not a valid change"):
         await node.import_tar(data, changes=["RUN x"])

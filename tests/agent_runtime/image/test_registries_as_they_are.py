@@ -319,7 +319,7 @@ async def test_registries_whose_names_nobody_tells_are_in_nobody_elses_way(
 
     assert healthy.id == MADE.id
     assert len(silent_name_server.looked_up) == 11, "who wants the same name shares a look-up"
-    assert "no name server tells the address of dead-3.test" in refused
+    assert "DNS lookup of dead-3.test timed out" in refused
 
 
 async def refusal(store: ImageStore, reference: str) -> str:

@@ -45,7 +45,7 @@ async def trickle_blobs(request: bytes, writer: asyncio.StreamWriter) -> None:
         (say_nothing, "METADATA_SECONDS", "no answer within 0.1 s"),
         (give_no_token, "METADATA_SECONDS", "no answer within 0.1 s"),
         (trickle_manifest, "METADATA_SECONDS", "stalled|no answer"),
-        (trickle_blobs, "SILENCE_SECONDS", "stalled"),
+        (trickle_blobs, "STALL_SECONDS", "stalled"),
     ],
 )
 async def test_a_pull_ends_wherever_the_registry_stalls(

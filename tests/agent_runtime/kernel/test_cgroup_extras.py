@@ -46,7 +46,7 @@ def test_a_parent_counts_from_our_place_apart_or_from_the_top_and_is_no_containe
 @pytest.mark.skipif(cgroup_layout.detect().version != "hybrid", reason="the kernel lacks the hybrid layout")
 def test_the_filter_of_version_2_lets_through_what_was_granted(tmp_path: Path, monkeypatch: pytest.MonkeyPatch):
     # This hierarchy has no controllers, so it can have no limits.
-    monkeypatch.setattr(Cgroups, "hand_down_controllers", lambda *_: None)
+    monkeypatch.setattr(Cgroups, "enable_controllers", lambda *_: None)
     monkeypatch.setattr(Cgroups, "_decide_files", lambda *_: ())
     cgroups = Cgroups(Layout({}, cgroup_layout.detect().unified), f"pyswarm-test-v2-{os.getpid()}")
     for minor in (1, 2):

@@ -366,7 +366,7 @@ def test_the_listener_of_a_seccomp_filter_is_handed_over(oci: OciCommand, tmp_pa
             "syscalls": [{"names": ["mkdir", "mkdirat"], "action": "SCMP_ACT_NOTIFY"}],
         }  # fmt: skip
 
-    assert "linux.seccomp.listenerPath: nobody listens" in oci.run("b", "/bin/true", edit=edit).stderr
+    assert "linux.seccomp.listenerPath: cannot connect to" in oci.run("b", "/bin/true", edit=edit).stderr
     with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as server:
         server.bind(str(path))
         server.listen()

@@ -92,7 +92,7 @@ async def test_a_context_comes_from_the_clients_standard_input(client: Client) -
     [
         (Packet.FILE, lambda p: p.file.path and setattr(p.file, "path", b"../out"), "cannot have '../out'"),
         (Packet.FILE, lambda p: p.file.path and setattr(p.file, "size", 9), "has changed while it was sent"),
-        (Packet.DATA, lambda p: setattr(p, "place", 7), "nobody has asked for"),
+        (Packet.DATA, lambda p: setattr(p, "place", 7), "a file that was not requested"),
         (Packet.DATA, lambda p: setattr(p, "kind", Packet.END), "has broken off"),
         (Packet.DATA, lambda p: p.MergeFrom(Packet(kind=Packet.ERROR, data=b"no rights")), "context: no rights"),
     ],

@@ -82,7 +82,7 @@ async def test_a_config_is_not_removed_under_a_service_that_begins_to_use_it(con
 
 async def test_who_waits_too_long_for_the_others_is_told(writer: Writer):
     async with writer.one_by_one():
-        with pytest.raises(Unavailable, match="until the time was up"):
+        with pytest.raises(Unavailable, match="timed out waiting for earlier writes that this one depends on"):
             async with writer.one_by_one(timeout_seconds=0.01):
                 pass
     async with writer.one_by_one(timeout_seconds=0.01):

@@ -74,7 +74,7 @@ async def test_a_worker_learns_nothing_of_what_others_run_with(method: str) -> N
 @pytest.mark.parametrize("method", LISTS)
 @pytest.mark.parametrize("cluster", [{"is_hidden": True}, {"format": 1}])
 async def test_nothing_is_told_when_it_is_turned_off_or_cannot_be_yet(method: str, cluster: dict[str, Any]) -> None:
-    with pytest.raises(PermissionDenied, match="workers are not told"):
+    with pytest.raises(PermissionDenied, match="workers (cannot|are not allowed to) list services"):
         await getattr(await discovery(**cluster), method)(LISTS[method](), None)
 
 

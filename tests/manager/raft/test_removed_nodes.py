@@ -30,7 +30,7 @@ async def test_members_whose_nodes_were_removed_learn_it_from_who_is_left_and_ma
             for refused in (
                 member.engine.propose(b"x"), member.engine.read_barrier(), member.engine.transfer_leadership(),
             ):  # fmt: skip
-                with pytest.raises(NodeRemoved, match="says manager node-1"):
+                with pytest.raises(NodeRemoved, match="according to manager node-1"):
                     await refused
             with pytest.raises(NodeRemoved):
                 member.engine.report()
@@ -41,7 +41,7 @@ async def test_members_whose_nodes_were_removed_learn_it_from_who_is_left_and_ma
             await member.stop()
             await member.start()
             assert member.engine.removal is not None
-            with pytest.raises(NodeRemoved, match=r"says manager node-1[\s\S]*leave --force"):
+            with pytest.raises(NodeRemoved, match=r"according to manager node-1[\s\S]*leave --force"):
                 await member.engine.propose(b"x")
 
 

@@ -83,7 +83,7 @@ def test_options_stand_for_settings(driver: str, options: dict[str, str], expect
         ("journald", {"max-size": "1m"}, "unknown log opt 'max-size' for journald log driver"),
         ("none", {"max-size": "1m"}, "invalid logging opts for driver none"),
         ("json-file", {"max-size": "much"}, 'log opt max-size: "much" is not a size'),
-        ("json-file", {"max-size": "0"}, 'log opt max-size: "0" leaves room for nothing'),
+        ("json-file", {"max-size": "0"}, 'log opt max-size: "0" is not a positive size'),
         ("json-file", {"max-file": "0"}, 'log opt max-file: "0" is no number of files'),
         ("local", {"compress": "much"}, 'log opt compress: "much" is neither true nor false'),
         ("local", {"mode": "fast"}, 'log opt mode: logging mode "fast" is unknown'),

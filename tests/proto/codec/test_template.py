@@ -46,7 +46,7 @@ def test_templates(template: str, text: str) -> None:
         ("{{none .A}}", "there is no function none"),
         ("{{.A .A}}", "only a function has arguments"),
         ("{{$x}}", "there is no variable $x"),
-        ("{{range .A}}{{end}}", "there is no going over 1"),
+        ("{{range .A}}{{end}}", "range cannot iterate over 1"),
         ("{{(.A}}", "a parenthesis is not closed"),
         ("{{.A)}}", "a parenthesis too many"),
         ("{{index .A}}{{index .A 5 6}}", "index cannot be had of"),

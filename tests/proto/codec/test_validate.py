@@ -122,7 +122,7 @@ BAD: list[tuple[str, ServiceSpec]] = [
     ("pids limit is 4194305", with_resources(limits=Resources(pids=4_194_305))),
     ("is reserved twice", with_resources(reservations=Resources(generic=(GenericResource("gpu", 1),) * 2))),
     ("cannot be limited", with_resources(limits=Resources(generic=(GenericResource("gpu", 1),)))),
-    ("is not a number of pieces", with_resources(reservations=Resources(generic=(GenericResource("gpu", name="a"),)))),
+    ("is not a number of units", with_resources(reservations=Resources(generic=(GenericResource("gpu", name="a"),)))),
     ("is no affinity", with_placement(affinities=("web",))),
     ("has no 'node'", with_placement(affinities=("node==web",))),
     ("names no label", with_placement(affinities=("service==web@zone",))),

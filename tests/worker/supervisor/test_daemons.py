@@ -93,7 +93,7 @@ async def test_who_waits_for_a_daemon_that_ends_at_once_hears_why_and_need_not_w
     async def say(text: str) -> None: ...
 
     node.manager.start()
-    with pytest.raises(Unavailable, match=r"(?s)ends as soon as it is started, and says:.*no_such_daemon"):
+    with pytest.raises(Unavailable, match=r"(?s)exits right after starting; its log ends with:.*no_such_daemon"):
         await node.until_member(say)
     await node.manager.stop()
 

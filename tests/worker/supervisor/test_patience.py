@@ -40,7 +40,7 @@ def test_a_process_that_computes_is_busy() -> None:
 async def test_a_daemon_that_has_written_nothing_still_gives_a_reason(tmp_path: Path) -> None:
     async def say(_: str) -> None: ...
 
-    with pytest.raises(Unavailable, match="pyswarm-manager has not said a word"):
+    with pytest.raises(Unavailable, match="pyswarm-manager has logged nothing"):
         await NodeDaemons(NodePaths(tmp_path)).until_member(say)
 
 

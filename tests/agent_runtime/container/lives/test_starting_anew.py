@@ -111,5 +111,5 @@ async def test_a_task_runs_once_in_the_network_and_under_the_name_that_it_has(sh
     await shared_host.create("task", "true")
     with pytest.raises(FailedPrecondition, match="network that it was created with"):
         await shared_host.start_in("task")
-    with pytest.raises(FailedPrecondition, match="keeps its name"):
+    with pytest.raises(FailedPrecondition, match="cannot be renamed"):
         await shared_host.stub.RenameContainer(pb.RenameContainerRequest(id="task", name="other"))

@@ -208,7 +208,7 @@ def test_a_link_that_cannot_be_is_refused_with_its_cause_and_leaves_nothing(node
     client, _ = nodes.begin(CLIENT, endpoint("10.0.16.2", 2))
     before = nodes[1].router.run(socket.if_nameindex)
     for path, network, address, refusal, words in (
-        (client.path, "other", "10.0.16.3", NotFound, "not been told of network other"),
+        (client.path, "other", "10.0.16.3", NotFound, "not received network other"),
         (client.path, "back", "10.0.0.3", InvalidArgument, "no address for a container on network back"),
         (client.path, "back", "10.0.16.1", InvalidArgument, "no address for a container"),
         (client.path, "back", "ten", InvalidArgument, "no address for a container"),
